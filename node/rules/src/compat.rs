@@ -18,17 +18,21 @@ pub fn guard(state: &State, me: NodeId, names: &KernelNames) -> Option<Guard> {
     let Object::Table(table) = desired(state, me, names, &HostFacts::default()).objects.remove(&Key::Guard)? else {
         return None;
     };
+
     let elements = table.elements.iter().filter_map(|(element, value)| {
         let set = GuardSet::ALL.into_iter().find(|set| set.name() == element.set)?;
         Some((set, element.key.iter().chain(value).map(Value::to_string).collect()))
     });
+
     Some(Guard { elements: elements.collect(), altered: None })
 }
 
 /// Returns a note for each running container with the label `pontoon.service`, but without a network of Pontoon.
 /// [`crate::containers::ineffective::engine_warnings`] covers all labels.
 pub fn without_network(seen: &SeenEngine) -> impl Iterator<Item = String> {
-    let is_ours = |on: &SeenAttachment| seen.networks.iter().any(|network| network.ours && network.name == on.name);
+    let is_ours = |attachment: &SeenAttachment| {
+        seen.networks.iter().any(|network| network.ours && network.name == attachment.name)
+    };
     let labelled = seen.containers.iter().filter(|container| !container.idle && seen.labelled.contains(&container.id));
 
     labelled.filter(move |container| !container.attachments.iter().any(is_ours)).map(|container| {

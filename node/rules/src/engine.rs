@@ -9,7 +9,7 @@ use pontoon_model::MAX_COMMAND_BYTES;
 use pontoon_model::command::{AS_WRITTEN, Command, HEALTH};
 use pontoon_model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{
-    Endpoint, EngineContainer, EngineNetwork, EngineSpec, Labels, Lease, LeaseState, Network, PastHolder, Subnet,
+    Endpoint, EngineContainer, EngineNetwork, EngineSpec, Labels, Lease, LeaseState, Network, Subnet,
 };
 use pontoon_model::owner::Owner;
 use pontoon_model::service::HealthAndPorts;
@@ -48,6 +48,8 @@ pub use crate::containers::seen::{Links, SeenAttachment, SeenContainer, SeenEngi
 const REPORT_BYTES: usize = MAX_COMMAND_BYTES * 3 / 4;
 /// Size of a container in a command without its strings, in bytes.
 const CONTAINER_BYTES: usize = 16;
+/// Maximum length of a container's name that the cluster accepts at every feature level, in bytes.
+const MAX_NAME_BYTES: usize = 255;
 
 /// A step that changes the engine or the cluster's state.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -187,10 +189,15 @@ pub fn gone(network: NetworkId, node: NodeId) -> Command {
 
 /// Plans the steps of node `me` from the networks and containers of its engine.
 pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
+    let mut copies = BTreeMap::new();
+    for network in state.networks.values() {
+        if let Some(copy) = find_copy(state, me, seen, network) {
+            copies.insert(network.id, copy);
+        }
+    }
+    let view = EngineView { state, me, seen, copies };
+
     let mut plan = EnginePlan::default();
-    let networks = state.networks.values();
-    let here = networks.filter_map(|network| Some((network.id, counterpart(state, me, seen, network)?))).collect();
-    let view = EngineView { state, me, seen, here };
     for network in state.networks.values() {
         view.plan_network(&mut plan, network);
     }
@@ -198,9 +205,11 @@ pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
         view.plan_orphan(&mut plan, net);
     }
     view.plan_cut_off(&mut plan);
+
     plan_endpoints(&mut plan, state, me, seen);
-    plan.steps.extend(state.networks.values().flat_map(|network| view.spares(network)));
-    plan.steps.extend(view.forgotten());
+    plan.steps.extend(state.networks.values().flat_map(|network| view.spare_steps(network)));
+    plan.steps.extend(view.forget_steps());
+
     let held = state.leases.values().filter(|lease| lease.held_for() == Some(me));
     plan.orphans.extend(held.map(|lease| Orphan::Address(lease.network, lease.address, lease.epoch)));
     plan
@@ -208,14 +217,18 @@ pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
 
 /// Returns the engine's copy of a network of the cluster: the copy that this node has reported, else a copy whose
 /// options contain the network's id. The names must match, because a user can write any id into the options.
-fn counterpart<'a>(state: &State, me: NodeId, seen: &'a SeenEngine, network: &Network) -> Option<&'a SeenNetwork> {
+fn find_copy<'a>(state: &State, me: NodeId, seen: &'a SeenEngine, network: &Network) -> Option<&'a SeenNetwork> {
     let known = state.engine_networks.get(&(network.id, me));
-    let own = || seen.networks.iter().filter(|net| net.ours);
-    let mut known = own().filter(|net| known.is_some_and(|known| known.id == net.id));
+    let ours = || seen.networks.iter().filter(|net| net.ours);
+    let mut by_report = ours().filter(|net| known.is_some_and(|known| known.id == net.id));
+
+    // The cluster does not know the name of a provisional network yet.
     if network.provisional {
-        return known.next();
+        return by_report.next();
     }
-    known.chain(own().filter(|net| net.is_for(state, network.id))).find(|net| net.name == network.name)
+
+    let by_options = ours().filter(|net| net.is_for(state, network.id));
+    by_report.chain(by_options).find(|net| net.name == network.name)
 }
 
 /// The state of the cluster and the content of an engine.
@@ -224,51 +237,61 @@ struct EngineView<'a> {
     me: NodeId,
     seen: &'a SeenEngine,
     /// The engine's network for each network of the cluster.
-    here: BTreeMap<NetworkId, &'a SeenNetwork>,
+    copies: BTreeMap<NetworkId, &'a SeenNetwork>,
 }
 
 impl EngineView<'_> {
     fn plan_network(&self, plan: &mut EnginePlan, network: &Network) {
-        let here = self.here.get(&network.id);
         if network.provisional {
-            match here {
-                Some(here) => plan.steps.push(EngineStep::Name {
-                    network: network.id,
-                    id: here.id.clone(),
-                    name: here.name.clone(),
-                    labels: here.labels.clone(),
-                    written: self.state.has_level(AS_WRITTEN).then(|| here.written.clone()),
-                }),
-                None if network.engine == Some(self.me) => plan.orphans.extend(self.unfinished(network)),
-                None => {}
-            }
+            self.plan_provisional(plan, network);
             return;
         }
+
         let known = self.state.engine_networks.get(&(network.id, self.me));
-        match here {
-            Some(here) => {
-                let (id, containers) = (here.id.clone(), reported(self.seen, here));
-                let now = EngineNetwork { network: network.id, node: self.me, id, containers };
-                if known != Some(&now) {
-                    plan.steps.push(EngineStep::Report(now));
+        match self.copies.get(&network.id) {
+            Some(copy) => {
+                let containers = containers_for_report(self.seen, copy);
+                let current = EngineNetwork { network: network.id, node: self.me, id: copy.id.clone(), containers };
+                if known != Some(&current) {
+                    plan.steps.push(EngineStep::Report(current));
                 }
             }
-            None if known.is_some() => drop(plan.orphans.insert(Orphan::Lost(network.id))),
+            None if known.is_some() => {
+                plan.orphans.insert(Orphan::Lost(network.id));
+            }
             None => self.plan_missing(plan, network),
         }
     }
 
-    /// Returns the orphan for a provisional network of this node that the engine lacks. A placeholder stays while its copy
-    /// has containers. An unused copy counts as lost, so that the engine gets a copy with the right subnets.
+    /// Plans a network whose name the cluster does not know yet.
+    fn plan_provisional(&self, plan: &mut EnginePlan, network: &Network) {
+        match self.copies.get(&network.id) {
+            Some(copy) => plan.steps.push(EngineStep::Name {
+                network: network.id,
+                id: copy.id.clone(),
+                name: copy.name.clone(),
+                labels: copy.labels.clone(),
+                written: self.state.has_level(AS_WRITTEN).then(|| copy.written.clone()),
+            }),
+            None if network.engine == Some(self.me) => plan.orphans.extend(self.unfinished(network)),
+            None => {}
+        }
+    }
+
+    /// Returns the orphan for a provisional network of this node that the engine lacks. A placeholder stays while its
+    /// copy has containers. An unused copy counts as lost, so that the engine gets a copy with the right subnets.
     fn unfinished(&self, network: &Network) -> Option<Orphan> {
-        let Some(twin) = stands_for(self.state, network) else { return Some(Orphan::Network(network.id)) };
-        self.here.get(&twin.id).filter(|copy| containers_on(self.seen, copy).is_empty()).map(|_| Orphan::Lost(twin.id))
+        let Some(existing) = stands_for(self.state, network) else { return Some(Orphan::Network(network.id)) };
+        let copy = self.copies.get(&existing.id)?;
+
+        containers_on(self.seen, copy).is_empty().then_some(Orphan::Lost(existing.id))
     }
 
     /// Plans a network that the engine lacks.
     fn plan_missing(&self, plan: &mut EnginePlan, network: &Network) {
-        let in_the_way = || self.seen.networks.iter().filter(|net| net.name == network.name);
-        if in_the_way().any(|net| !net.ours) {
+        let same_name = || self.seen.networks.iter().filter(|net| net.name == network.name);
+
+        if same_name().any(|net| !net.ours) {
             plan.problems.push(format!(
                 "the engine has a network {} that does not belong to the cluster and blocks the cluster's network of \
                  the same name: remove one of the two networks",
@@ -277,7 +300,7 @@ impl EngineView<'_> {
         } else if self.seen.needs_ipv4 && network.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6()) {
             plan.problems
                 .push(format!("network {} has no IPv4: upgrade this host to Docker 28 or later", network.name));
-        } else if in_the_way().all(|net| self.can_go(net)) {
+        } else if same_name().all(|net| self.is_removable(net)) {
             plan.steps.push(EngineStep::Create(network.clone()));
         }
         // Otherwise the creation waits: the network with the same name is renamed or removed in this pass, or has
@@ -286,146 +309,185 @@ impl EngineView<'_> {
 
     /// Returns whether a network uses Pontoon's driver and belongs to no network of the cluster.
     fn is_orphan(&self, net: &SeenNetwork) -> bool {
-        net.ours && self.here.values().all(|here| here.id != net.id)
+        net.ours && self.copies.values().all(|copy| copy.id != net.id)
     }
 
     /// Returns whether a network is removed in this pass: an orphan that has no containers and was never reported to
     /// the cluster.
-    fn can_go(&self, net: &SeenNetwork) -> bool {
+    fn is_removable(&self, net: &SeenNetwork) -> bool {
         let known = self.state.network_of_engine(self.me, &net.id);
         self.is_orphan(net) && known.is_none() && containers_on(self.seen, net).is_empty()
     }
 
     /// Plans an orphan: removes the network, or reports the containers that keep the network in use.
     fn plan_orphan(&self, plan: &mut EnginePlan, net: &SeenNetwork) {
-        if self.can_go(net) {
+        if self.is_removable(net) {
             // The removal comes first, because another network may need the name.
             plan.steps.insert(0, EngineStep::remove(net));
             return;
         }
+
         let names = names_on(self.seen, net);
-        if !names.is_empty() {
-            let here = self.state.cluster.as_ref().map(|cluster| cluster.id);
-            let owner = match net.cluster.filter(|cluster| Some(*cluster) != here) {
-                Some(other) => format!("belongs to another cluster ({other})"),
-                None => "does not belong to the cluster".to_owned(),
-            };
-            plan.problems.push(format!(
-                "network {} in the engine {owner}, but has the containers {}: remove the containers or connect them to \
-                 another network, and then run {}",
-                net.name,
-                names.join(", "),
-                ShellCommand::new("docker network rm").arg(&net.name)
-            ));
+        if names.is_empty() {
+            return;
         }
+
+        let own_cluster = self.state.cluster.as_ref().map(|cluster| cluster.id);
+        let owner = match net.cluster {
+            Some(other) if Some(other) != own_cluster => format!("belongs to another cluster ({other})"),
+            _ => "does not belong to the cluster".to_owned(),
+        };
+        plan.problems.push(format!(
+            "network {} in the engine {owner}, but has the containers {}: remove the containers or connect them to \
+             another network, and then run {}",
+            net.name,
+            names.join(", "),
+            ShellCommand::new("docker network rm").arg(&net.name)
+        ));
     }
 }
 
+/// Returns the running and the stopped containers on a network of the engine, sorted.
 fn containers_on(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
-    let on_it = |c: &&SeenContainer| c.attachments.iter().any(|attachment| attachment.network == net.id);
-    let fixed =
-        |c: &SeenContainer| c.attachments.iter().any(|attachment| attachment.network == net.id && attachment.fixed);
-    let container = |c: &SeenContainer| EngineContainer { id: c.id.clone(), name: c.name.clone(), fixed: fixed(c) };
-    let mut containers: Vec<EngineContainer> = seen.containers.iter().filter(on_it).map(container).collect();
+    let mut containers = Vec::new();
+    for container in &seen.containers {
+        let mut attachments = container.attachments.iter().filter(|attachment| attachment.network == net.id).peekable();
+        if attachments.peek().is_some() {
+            let fixed = attachments.any(|attachment| attachment.fixed);
+            containers.push(EngineContainer { id: container.id.clone(), name: container.name.clone(), fixed });
+        }
+    }
+
     containers.sort();
     containers
 }
 
 /// Returns the containers on a network for the report to the cluster. If a report cannot hold all containers, running
 /// containers take precedence.
-fn reported(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
+fn containers_for_report(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
     let stopped: BTreeSet<&str> =
         seen.containers.iter().filter(|container| container.stopped).map(|container| container.id.as_str()).collect();
     let mut containers = containers_on(seen, net);
     containers.sort_by_cached_key(|container| stopped.contains(container.id.as_str()));
+
     let mut bytes = 0;
-    let fits = |container: &EngineContainer| {
+    let mut fitting = 0;
+    for container in containers.iter().take(EngineNetwork::MAX_CONTAINERS) {
         bytes += container.id.len() + container.name.len() + CONTAINER_BYTES;
-        bytes <= REPORT_BYTES
-    };
-    let most = containers.iter().take(EngineNetwork::MAX_CONTAINERS).map(fits).take_while(|fits| *fits).count();
-    containers.truncate(most);
+        if bytes > REPORT_BYTES {
+            break;
+        }
+        fitting += 1;
+    }
+
+    containers.truncate(fitting);
     containers.sort();
     containers
 }
 
+/// Returns the names of the running and the stopped containers on a network of the engine.
 fn names_on(seen: &SeenEngine, net: &SeenNetwork) -> Vec<String> {
     containers_on(seen, net).into_iter().map(|container| container.name).collect()
 }
 
 /// Returns the links of node `me`'s containers by endpoint. The map is empty for an endpoint without links.
 pub fn links(state: &State, me: NodeId, seen: &SeenEngine) -> BTreeMap<EndpointId, Links> {
-    let attachments = seen.containers.iter().flat_map(|container| &container.attachments);
-    let answered = attachments.filter(|on| !on.endpoint.is_empty() && !seen.unanswered.contains(&on.endpoint));
-    let of = |on: &SeenAttachment| Some((state.endpoint_of_engine(me, &on.endpoint)?.id, on.links.clone()));
-    answered.filter_map(of).collect()
-}
-
-fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenEngine) {
-    let mut attachments = BTreeMap::new();
-    for container in &seen.containers {
-        for attachment in container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty()) {
-            attachments.insert(attachment.endpoint.as_str(), (container, attachment));
+    let mut links = BTreeMap::new();
+    for attachment in seen.containers.iter().flat_map(|container| &container.attachments) {
+        if attachment.endpoint.is_empty() || seen.unanswered.contains(&attachment.endpoint) {
+            continue;
+        }
+        if let Some(endpoint) = state.endpoint_of_engine(me, &attachment.endpoint) {
+            links.insert(endpoint.id, attachment.links.clone());
         }
     }
-    let up = state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up());
-    for (endpoint, id) in up.filter_map(|endpoint| Some((endpoint, endpoint.engine_id.as_ref()?))) {
-        let Some((container, attachment)) = attachments.get(id.as_str()) else {
-            plan.orphans.insert(Orphan::Endpoint(endpoint.id, endpoint.epoch, id.clone()));
-            continue;
-        };
-        if container.idle {
-            plan.orphans.insert(Orphan::Unstarted(endpoint.id, endpoint.epoch, id.clone()));
-            continue;
+    links
+}
+
+/// A container of the engine on one of its networks.
+struct AttachedContainer<'a> {
+    /// The container.
+    container: &'a SeenContainer,
+    /// The container's attachment to the network.
+    attachment: &'a SeenAttachment,
+}
+
+/// Compares the endpoints of node `me` that are up with the containers of its engine.
+fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenEngine) {
+    let mut by_engine_id = BTreeMap::new();
+    for container in &seen.containers {
+        for attachment in container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty()) {
+            by_engine_id.insert(attachment.endpoint.as_str(), AttachedContainer { container, attachment });
         }
-        let name = match attached_as(state, endpoint, &container.name) {
-            None => container.name.clone(),
-            Some(network) => {
-                plan.problems.push(format!(
-                    "container {} of the engine has the same name as a container of pontoon attach on network \
-                     {network} of this host, and is listed as {}: rename one of the two containers",
-                    container.name,
-                    Endpoint::short_id(id),
-                ));
-                Endpoint::short_id(id)
+    }
+
+    for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
+        let Some(engine_id) = &endpoint.engine_id else { continue };
+
+        match by_engine_id.get(engine_id.as_str()) {
+            None => {
+                plan.orphans.insert(Orphan::Endpoint(endpoint.id, endpoint.epoch, engine_id.clone()));
             }
-        };
-        let aliases = usable_aliases(state, &attachment.aliases);
-        let service = if state.has_level(HEALTH) { container.service.clone() } else { HealthAndPorts::default() };
-        let placed = endpoint.is_placed()
-            && endpoint.service == service
-            && endpoint.name == name
-            && endpoint.container_id.as_ref() == Some(&container.id)
-            && endpoint.aliases == aliases
-            && endpoint.ports == container.ports;
-        if !placed {
-            plan.steps.push(EngineStep::Place {
-                endpoint: Box::new(endpoint.clone()),
-                name,
-                container_id: container.id.clone(),
-                aliases,
-                ports: container.ports.clone(),
-                service,
-            });
+            Some(attached) if attached.container.idle => {
+                plan.orphans.insert(Orphan::Unstarted(endpoint.id, endpoint.epoch, engine_id.clone()));
+            }
+            Some(attached) => plan_placement(plan, state, endpoint, attached),
         }
+    }
+}
+
+/// Plans the report of a running container, unless its endpoint is up to date.
+fn plan_placement(plan: &mut EnginePlan, state: &State, endpoint: &Endpoint, attached: &AttachedContainer<'_>) {
+    let AttachedContainer { container, attachment } = attached;
+
+    let name = match name_conflict(state, endpoint, &container.name) {
+        None => container.name.clone(),
+        Some(network) => {
+            let short_id = Endpoint::short_id(&attachment.endpoint);
+            plan.problems.push(format!(
+                "container {} of the engine has the same name as a container of pontoon attach on network \
+                 {network} of this host, and is listed as {short_id}: rename one of the two containers",
+                container.name,
+            ));
+            short_id
+        }
+    };
+    let aliases = usable_aliases(state, &attachment.aliases);
+    let service = if state.has_level(HEALTH) { container.service.clone() } else { HealthAndPorts::default() };
+
+    let is_up_to_date = endpoint.is_placed()
+        && endpoint.service == service
+        && endpoint.name == name
+        && endpoint.container_id.as_ref() == Some(&container.id)
+        && endpoint.aliases == aliases
+        && endpoint.ports == container.ports;
+    if !is_up_to_date {
+        plan.steps.push(EngineStep::Place {
+            endpoint: Box::new(endpoint.clone()),
+            name,
+            container_id: container.id.clone(),
+            aliases,
+            ports: container.ports.clone(),
+            service,
+        });
     }
 }
 
 /// Returns the aliases of a container that the cluster can store.
 fn usable_aliases(state: &State, aliases: &[String]) -> Vec<String> {
-    let every = state.has_level(AS_WRITTEN);
-    aliases.iter().filter(|alias| every || is_name(alias)).cloned().collect()
+    let accepts_all = state.has_level(AS_WRITTEN);
+    aliases.iter().filter(|alias| accepts_all || is_name(alias)).cloned().collect()
 }
 
 /// Returns whether the cluster accepts a container's name at every feature level, also below [`AS_WRITTEN`].
 pub fn is_name(name: &str) -> bool {
-    let plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
-    name.len() <= 255 && name.chars().all(plain) && name.starts_with(|c: char| c.is_ascii_alphanumeric())
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '.' | '_' | '-');
+    name.len() <= MAX_NAME_BYTES && name.chars().all(is_plain) && name.starts_with(|c: char| c.is_ascii_alphanumeric())
 }
 
 /// Returns the name of the endpoint's network if a container of `pontoon attach` on this network and node already has
 /// the name `name`.
-fn attached_as<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<&'a str> {
+fn name_conflict<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<&'a str> {
     let other = state.endpoint_named(endpoint.network, endpoint.node, name)?;
     let network = state.networks.get(&endpoint.network)?;
     (other.owner() != Owner::Engine).then_some(network.name.as_str())
@@ -435,19 +497,24 @@ fn attached_as<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<
 /// Used if no endpoint waits for a container.
 pub fn likeliest(state: &State, me: NodeId, network: NetworkId) -> Option<String> {
     let known = state.engine_networks.get(&(network, me))?;
-    let runs = |name: &str| state.endpoint_named(network, me, name).is_some();
-    let stopped: BTreeSet<&str> =
-        known.containers.iter().map(|container| container.name.as_str()).filter(|name| !runs(name)).collect();
-    let released = |lease: &&Lease| matches!(lease.state, LeaseState::Cooling { .. }) && lease.node == Some(me);
-    let last = state.leases_of_network(network).filter(released).filter(|lease| stopped.contains(lease.name.as_str()));
-    let when = |lease: &&Lease| lease.previous.first().map(|PastHolder { to, .. }| *to);
-    last.max_by_key(when).map(|lease| lease.name.clone())
+    let names = known.containers.iter().map(|container| container.name.as_str());
+    let stopped: BTreeSet<&str> = names.filter(|name| state.endpoint_named(network, me, name).is_none()).collect();
+
+    let released = state
+        .leases_of_network(network)
+        .filter(|lease| matches!(lease.state, LeaseState::Cooling { .. }) && lease.node == Some(me))
+        .filter(|lease| stopped.contains(lease.name.as_str()));
+    let release_time = |lease: &&Lease| lease.previous.first().map(|holder| holder.to);
+    released.max_by_key(release_time).map(|lease| lease.name.clone())
 }
 
 /// Returns a subnet for `docker_gwbridge`, through which Docker's containers on overlay networks connect to the
 /// outside. The subnet overlaps no route of the host, no network and no subnet of Pontoon's gateway bridge.
 pub fn gateway_subnet(state: &State, facts: &HostFacts) -> Option<IpNet> {
-    let taken = state.networks.values().flat_map(|network| network.subnets.iter().map(|subnet: &Subnet| subnet.cidr));
-    let taken: Vec<IpNet> = taken.chain(state.claims.keys().chain(&facts.gateway_subnets).copied()).collect();
+    let subnets = state.networks.values().flat_map(|network| &network.subnets);
+    let mut taken: Vec<IpNet> = subnets.map(|subnet: &Subnet| subnet.cidr).collect();
+    taken.extend(state.claims.keys());
+    taken.extend(&facts.gateway_subnets);
+
     egress::choose(facts, &[], &taken)
 }

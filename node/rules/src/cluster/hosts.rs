@@ -72,7 +72,7 @@ impl Doubts {
     }
 }
 
-/// Knowledge of a node at the start of a round of tests.
+/// Inputs of a node at the start of a round of tests.
 #[derive(Debug, Clone, Copy)]
 pub struct Suspicion<'a> {
     /// This node.
@@ -89,20 +89,30 @@ pub struct Suspicion<'a> {
     pub last: NodeId,
 }
 
+impl Suspicion<'_> {
+    fn needs_test(&self, node: &Node) -> bool {
+        if node.id == self.me || self.testing.contains(&node.id) {
+            return false;
+        }
+
+        // Without a leader, the state does not show which nodes are down.
+        !self.has_leader
+            || self.former_leader == Some(node.raft_id)
+            || node.state == NodeState::Down
+            || self.outages.contains_key(&node.id)
+    }
+}
+
 /// Returns the nodes to test in the next round. A healthy cluster needs no test.
 pub fn suspects(state: &State, known: &Suspicion<'_>) -> Vec<NodeId> {
-    let is_out = |id: &NodeId| known.outages.contains_key(id);
-    let is_suspect = |node: &&Node| {
-        let has_led = known.former_leader == Some(node.raft_id);
-        !known.has_leader || has_led || node.state == NodeState::Down || is_out(&node.id)
-    };
     let later = state.nodes.values().filter(|node| node.id > known.last);
-    let in_turn = later.chain(state.nodes.values().filter(|node| node.id <= known.last));
-    let ids = in_turn.filter(is_suspect).map(|node| node.id);
-    let mut suspects: Vec<NodeId> = ids.filter(|id| *id != known.me && !known.testing.contains(id)).collect();
+    let earlier = state.nodes.values().filter(|node| node.id <= known.last);
+    let mut suspects: Vec<NodeId> =
+        later.chain(earlier).filter(|node| known.needs_test(node)).map(|node| node.id).collect();
+
     if known.has_leader {
         // A node that has just gone down does not wait behind the known outages.
-        suspects.sort_by_key(is_out);
+        suspects.sort_by_key(|id| known.outages.contains_key(id));
     }
     suspects.truncate(MAX_TESTS);
     suspects

@@ -9,9 +9,12 @@ use pontoon_model::state::State;
 /// Returns the endpoints of a node that have an interface: running containers, and the next spare on each of their
 /// networks.
 pub(crate) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-    let next = local_networks(state, node).filter_map(move |network| state.spares(network.id, node).next());
-    let next = next.filter(move |spare| has_port(state, spare.network, node));
-    state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up()).chain(next)
+    let running = state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up());
+    let next_spares = local_networks(state, node)
+        .filter_map(move |network| state.spares(network.id, node).next())
+        .filter(move |spare| has_port(state, spare.network, node));
+
+    running.chain(next_spares)
 }
 
 /// Returns the networks on which a node has an interface of a container.

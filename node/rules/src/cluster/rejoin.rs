@@ -55,6 +55,7 @@ pub fn left_behind(old: &State, me: NodeId, new: &State) -> Vec<String> {
     warnings
 }
 
+/// Returns the sources, destinations and ports of a network's rules, for a comparison between two clusters.
 fn rules(state: &State, network: NetworkId) -> BTreeSet<(&Peers, &Peers, &[Traffic])> {
     state.rules_of(network).map(|rule| (&rule.from, &rule.to, &rule.ports[..])).collect()
 }

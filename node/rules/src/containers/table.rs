@@ -14,8 +14,8 @@
 //! - `stock`: unused addresses, and their timers
 //! - `request`: the address for a starting container
 //! - `rows`: the life of a container
-//! - `follow`: news from the log
-//! - `report`: news for the log
+//! - `follow`: changes from the log
+//! - `report`: changes for the log
 
 mod follow;
 mod report;
@@ -138,6 +138,7 @@ impl Table {
     /// The log would refuse the result. The event then has no effect.
     pub fn step(&mut self, context: Context<'_>, network: NetworkId, event: Event) -> Result<Answer, Rejection> {
         self.follow(context, network);
+
         match &event {
             Event::Replicated => return Ok(Answer::Done),
             Event::Requested(_) => context.replica.check_usable(network, context.me)?,
@@ -148,14 +149,16 @@ impl Table {
             _ => {}
         }
 
-        let Some((known, network)) = self.holdings.get_mut(&network).zip(context.replica.networks.get(&network)) else {
+        let Some((stored, network)) = self.holdings.get_mut(&network).zip(context.replica.networks.get(&network))
+        else {
             let message = format!("there is no network {network}");
             return Err(Rejection::new(Reason::NetworkNotFound, message, "see `pontoon network ls`"));
         };
 
-        let mut holding = Holding::clone(known);
+        // The event changes a clone, so that a refused event has no effect.
+        let mut holding = Holding::clone(stored);
         let answer = Step { holding: &mut holding, network, context }.handle(event)?;
-        *known = Arc::new(holding);
+        *stored = Arc::new(holding);
         Ok(answer)
     }
 
@@ -169,7 +172,7 @@ impl Table {
         let mut others = self.holdings.iter().filter(|(id, _)| **id != network);
         let is_known = others.any(|(_, holding)| holding.row_of_engine(engine_id).is_some());
 
-        if is_known { Err(rows::made_twice(engine_id)) } else { Ok(()) }
+        if is_known { Err(rows::duplicate_endpoint(engine_id)) } else { Ok(()) }
     }
 }
 
@@ -207,7 +210,9 @@ impl Step<'_> {
             Event::Requested(request) => return self.request(&request),
             Event::Started(start) => return self.start(start),
             Event::Replicated => {}
-            Event::Declined(address) => drop(self.holding.offers.remove(&address)),
+            Event::Declined(address) => {
+                self.holding.offers.remove(&address);
+            }
             Event::Identified(engine_id, names) => self.identify(&engine_id, names)?,
             Event::Placed(engine_id, placed) => self.place(&engine_id, *placed)?,
             Event::Labelled(workload) => self.label(workload)?,

@@ -13,20 +13,27 @@ impl EngineView<'_> {
     pub(super) fn plan_cut_off(&self, plan: &mut EnginePlan) {
         for container in self.seen.containers.iter().filter(|container| container.stopped) {
             for attachment in &container.attachments {
-                if let Some(net) = self.made_again(attachment) {
+                if let Some(net) = self.recreated_network(attachment) {
                     self.plan_reconnect(plan, container, attachment, net);
                 }
             }
         }
     }
 
+    /// Returns whether the engine no longer has the network with the id in an attachment.
+    pub(super) fn lacks_network(&self, attachment: &SeenAttachment) -> bool {
+        self.seen.networks.iter().all(|net| net.id != attachment.network)
+    }
+
     /// Returns the cluster's network that has the name of the missing network.
-    fn made_again(&self, attachment: &SeenAttachment) -> Option<&SeenNetwork> {
-        if self.seen.networks.iter().any(|net| net.id == attachment.network) {
+    fn recreated_network(&self, attachment: &SeenAttachment) -> Option<&SeenNetwork> {
+        if !self.lacks_network(attachment) {
             return None;
         }
-        let named = self.here.iter().filter(|(id, _)| self.state.networks.get(id).is_some_and(|net| !net.provisional));
-        named.map(|(_, net)| *net).find(|net| net.name == attachment.name)
+
+        let named =
+            self.copies.iter().filter(|(id, _)| self.state.networks.get(id).is_some_and(|net| !net.provisional));
+        named.map(|(_, copy)| *copy).find(|copy| copy.name == attachment.name)
     }
 
     fn plan_reconnect(
@@ -44,6 +51,7 @@ impl EngineView<'_> {
             });
             return;
         }
+
         let disconnect = ShellCommand::new("docker network disconnect --force").arg(&net.name).arg(&container.name);
         let connect = ShellCommand::new("docker network connect").arg(&net.name).arg(&container.name);
         plan.problems.push(format!(

@@ -7,7 +7,7 @@ use pontoon_model::state::State;
 use crate::containers::seen::{SeenContainer, SeenEngine};
 
 /// Returns whether the engine has forgotten that a container was healthy in its present run. `before` is the previous
-/// look at the engine.
+/// observation of the engine.
 ///
 /// After a restart with `--live-restore`, Docker lists each container as `starting` until its next check (moby:
 /// `initHealthMonitor`). Docker does not store the results of the checks, so only Pontoon knows the earlier health.
@@ -19,16 +19,22 @@ pub fn has_lost_health(container: &SeenContainer, before: &SeenEngine, state: &S
 /// Returns the last known health in the container's present run. Each run has endpoints with new ids.
 fn last_health(container: &SeenContainer, before: &SeenEngine, state: &State, me: NodeId) -> Option<Health> {
     let earlier = before.containers.iter().find(|earlier| earlier.id == container.id);
-    let same_run = earlier.filter(|earlier| endpoints(earlier).any(|old| endpoints(container).any(|new| new == old)));
-    if let Some(earlier) = same_run {
+    if let Some(earlier) = earlier
+        && is_same_run(earlier, container)
+    {
         return earlier.service.health;
     }
 
     // The daemon may have restarted too.
-    endpoints(container).find_map(|id| state.endpoint_of_engine(me, id))?.service.health
+    endpoint_ids(container).find_map(|id| state.endpoint_of_engine(me, id))?.service.health
 }
 
-fn endpoints(container: &SeenContainer) -> impl Iterator<Item = &str> {
+/// Returns whether two observations of a container have an endpoint in common.
+fn is_same_run(earlier: &SeenContainer, current: &SeenContainer) -> bool {
+    endpoint_ids(earlier).any(|old| endpoint_ids(current).any(|new| new == old))
+}
+
+fn endpoint_ids(container: &SeenContainer) -> impl Iterator<Item = &str> {
     container.attachments.iter().map(|attachment| attachment.endpoint.as_str()).filter(|id| !id.is_empty())
 }
 

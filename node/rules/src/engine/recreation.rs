@@ -15,7 +15,7 @@ use pontoon_proto::ShellCommand;
 
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::guard::allows_routers;
-use crate::features::{admission, policy};
+use crate::features::{policy, preflight};
 
 /// A user's creation of a network in an engine.
 #[derive(Debug, Clone, Copy)]
@@ -55,18 +55,11 @@ impl Creation<'_> {
         let wanted = Network { labels: self.labels.clone(), ..existing.clone() };
         let network_set = || ShellCommand::new("pontoon network set").arg(&existing.name);
         let mut warnings = Vec::new();
-        let mut keep = |setting: &str, cure: ShellCommand| {
-            let name = &existing.name;
-            warnings.push(format!(
-                "network {name} keeps {setting}, although Docker has created the network again with another setting: \
-                 correct the network's definition, or run {cure}"
-            ));
-        };
 
         if strictness(wanted.policy()) < strictness(existing.policy()) {
             set_labels.remove(PolicyMode::LABEL);
             let cure = ShellCommand::new("pontoon policy mode").arg(&existing.name).arg(wanted.policy());
-            keep(&format!("the policy mode {}", existing.policy()), cure);
+            warnings.push(kept_warning(existing, &format!("the policy mode {}", existing.policy()), &cure));
         }
 
         // A missing label is no wish: an administrator may have set the label with a command.
@@ -75,15 +68,16 @@ impl Creation<'_> {
         if wants_routers != allows_routers(existing) && !forbids_routers {
             set_labels.remove(ALLOW_ROUTERS);
             let cure = network_set().option("--label", format!("{ALLOW_ROUTERS}={wants_routers}"));
-            keep(&format!("{ALLOW_ROUTERS}={}", !wants_routers), cure);
+            warnings.push(kept_warning(existing, &format!("{ALLOW_ROUTERS}={}", !wants_routers), &cure));
         }
 
         if existing.encrypted && !self.request.encrypted.unwrap_or(state.encryption() != Encryption::Off) {
-            keep("its encryption", network_set().words("--encrypted=off"));
+            let cure = network_set().words("--encrypted=off");
+            warnings.push(kept_warning(existing, "its encryption", &cure));
         }
 
         let encrypts = self.request.encrypted == Some(true) && !existing.encrypted;
-        admission::check_encryption(state, Some(encrypts), "omit the option encrypted")?;
+        preflight::check_encryption(state, Some(encrypts), "omit the option encrypted")?;
         policy::check_level(state, &set_labels)?;
 
         let mtu = self.request.mtu.filter(|mtu| *mtu != existing.mtu);
@@ -100,6 +94,7 @@ impl Creation<'_> {
         Ok(Amendment { change, warnings })
     }
 
+    /// Checks that the creation agrees with the existing network in the settings that no network can change.
     fn check_fixed_settings(&self, existing: &Network) -> Result<(), Rejection> {
         let request = self.request;
         let has_family = |family| existing.subnets.iter().any(|subnet| Family::of(subnet.cidr.addr()) == family);
@@ -128,6 +123,15 @@ impl Creation<'_> {
         );
         Err(Rejection::new(Reason::NetworkInUse, message, hint))
     }
+}
+
+/// Returns the warning that a network keeps a protective setting. `cure`: the command that gives the setting up.
+fn kept_warning(network: &Network, setting: &str, cure: &ShellCommand) -> String {
+    let name = &network.name;
+    format!(
+        "network {name} keeps {setting}, although Docker has created the network again with another setting: \
+         correct the network's definition, or run {cure}"
+    )
 }
 
 /// Returns whether a network has the range and the reserved addresses of a subnet.

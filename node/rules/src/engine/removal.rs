@@ -60,9 +60,9 @@ pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Durati
 
 /// Returns whether a prune on node `me` keeps a network, because another node has created or used it recently.
 pub fn survives_prune(state: &State, me: NodeId, network: &Network, now: Timestamp) -> bool {
-    let counts = |node: NodeId, time: Timestamp| node != me && now.since(time) < PRUNE_GRACE;
+    let is_recent_remote_use = |node: NodeId, time: Timestamp| node != me && now.since(time) < PRUNE_GRACE;
     let mut holders = state.leases_of_network(network.id).flat_map(|lease| &lease.previous);
 
-    network.engine.is_some_and(|creator| counts(creator, network.created))
-        || holders.any(|holder| counts(holder.node, holder.to))
+    network.engine.is_some_and(|creator| is_recent_remote_use(creator, network.created))
+        || holders.any(|holder| is_recent_remote_use(holder.node, holder.to))
 }

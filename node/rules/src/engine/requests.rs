@@ -31,12 +31,14 @@ impl Waiting<'_> {
     /// that stopped last.
     pub fn address_for(self, request: AddressRequest<'_>) -> Option<IpAddr> {
         let AddressRequest { network, family, address, name, has_fresh } = request;
+
         let endpoint = match (address, name) {
             (Some(address), _) => self.with_addresses(network, &[address]),
             (None, Some(name)) => self.of_container(network, name),
             (None, None) if has_fresh => None,
             (None, None) => self.likeliest(network, family),
         };
+
         endpoint?.addresses.iter().find(|address| Family::of(**address) == family).copied()
     }
 
@@ -46,11 +48,19 @@ impl Waiting<'_> {
         if address.is_some() || self.state.has_reservation(network, name) {
             return None;
         }
-        let is_handed = |address: &IpAddr| self.handed.contains(&(network, *address));
-        // An engine requests the addresses in the order of the subnets. A later request continues with the same spare.
-        let next = |spare: &&Endpoint| spare.addresses.iter().copied().find(|address| !is_handed(address));
-        let spares = self.state.spares(network, self.me).filter(|spare| next(spare).map(Family::of) == Some(family));
-        spares.min_by_key(|spare| is_given_up(self.given_up, spare.id, spare.epoch)).as_ref().and_then(next)
+
+        let spares = self.state.spares(network, self.me);
+        let fitting = spares.filter(|spare| self.next_address(network, spare).map(Family::of) == Some(family));
+
+        // A spare that the cluster may have ended is the last choice.
+        let spare = fitting.min_by_key(|spare| is_given_up(self.given_up, spare.id, spare.epoch))?;
+        self.next_address(network, spare)
+    }
+
+    /// Returns the first address of a spare that the engine has not received yet. An engine requests the addresses in
+    /// the order of the subnets, so a later request continues with the same spare.
+    fn next_address(self, network: NetworkId, spare: &Endpoint) -> Option<IpAddr> {
+        spare.addresses.iter().copied().find(|address| !self.handed.contains(&(network, *address)))
     }
 }
 
@@ -63,28 +73,30 @@ pub fn may_have_again(state: &State, me: NodeId, network: NetworkId, address: Ip
         Some(reserved) => reserved != name,
         None => lease.state == LeaseState::Reserved,
     });
-    let is_up = |e: &Endpoint| e.network == network && e.is_up() && e.addresses.contains(&address);
-    is_reserved || state.endpoints_of_node(me).any(is_up)
+
+    let is_running_holder =
+        |endpoint: &Endpoint| endpoint.network == network && endpoint.is_up() && endpoint.addresses.contains(&address);
+    is_reserved || state.endpoints_of_node(me).any(is_running_holder)
 }
 
-/// Returns whether an address is reserved for a name, and no container has the address. Only the container of that name gets
-/// the address.
+/// Returns whether an address is reserved for a name, and no container has the address. Only the container of that name
+/// gets the address.
 pub fn waits_for_name(state: &State, network: NetworkId, address: IpAddr) -> bool {
     let lease = state.leases.get(&(network, address));
     lease.is_some_and(|lease| lease.reserved_for.is_some() && lease.state == LeaseState::Reserved)
 }
 
-/// Returns whether the answer to a request for an address depends on the name of a new container, which an engine before
-/// version 29 tells only in an event. Without a requested address, a stopped container of node `me` may be the caller, and
-/// its start has no such event.
+/// Returns whether the answer to a request for an address depends on the name of a new container, which an engine
+/// before version 29 tells only in an event. Without a requested address, a stopped container of node `me` may be the
+/// caller, and its start has no such event.
 pub fn name_decides(state: &State, me: NodeId, network: NetworkId, address: Option<IpAddr>) -> bool {
-    let waits = |address| waits_for_name(state, network, address);
-    let is_stopped = |e: &Endpoint| e.network == network && e.state == EndpointState::Stopped;
-    let any = || {
-        state.leases_of_network(network).any(|lease| lease.reserved_for.is_some() && waits(lease.address))
-            && !state.endpoints_of_node(me).any(is_stopped)
-    };
-    address.map_or_else(any, waits)
+    if let Some(address) = address {
+        return waits_for_name(state, network, address);
+    }
+
+    let mut reserved = state.leases_of_network(network).filter(|lease| lease.reserved_for.is_some());
+    let is_stopped = |endpoint: &Endpoint| endpoint.network == network && endpoint.state == EndpointState::Stopped;
+    reserved.any(|lease| waits_for_name(state, network, lease.address)) && !state.endpoints_of_node(me).any(is_stopped)
 }
 
 /// Returns whether an address is cooling. Without an address: whether any address of the network is cooling.
@@ -102,7 +114,9 @@ pub fn is_kept_elsewhere(state: &State, me: NodeId, network: NetworkId, address:
 
 /// Returns whether only stopped containers of the engine of node `me` are on a network.
 pub fn is_left_over(state: &State, me: NodeId, network: NetworkId) -> bool {
-    state.endpoints_of_network(network).all(|endpoint| endpoint.is_host() || endpoint.node == me && !endpoint.is_up())
+    let is_stopped_here = |endpoint: &Endpoint| endpoint.node == me && !endpoint.is_up();
+
+    state.endpoints_of_network(network).all(|endpoint| endpoint.is_host() || is_stopped_here(endpoint))
         && state.engines_of_network(network).all(|known| known.node == me || known.containers.is_empty())
 }
 
@@ -132,16 +146,19 @@ pub struct Chosen {
 /// Returns the settings of an endpoint that are not among those of the engine's request. The protocol forbids an answer
 /// with settings of the request.
 pub fn chosen(state: &State, endpoint: &Endpoint, requested: &[IpAddr], mac: Option<Mac>) -> Chosen {
-    let subnets = state.networks.get(&endpoint.network).map_or(&[][..], |network| &network.subnets);
-    let address = |family: Family| {
-        let free = endpoint.addresses.iter().filter(|address| !requested.contains(address));
-        let address = free.copied().find(|address| Family::of(*address) == family)?;
-        let subnet = subnets.iter().find(|subnet| subnet.cidr.contains(&address))?;
-        Some(format!("{address}/{}", subnet.cidr.prefix_len()))
-    };
     Chosen {
-        address: address(Family::V4).unwrap_or_default(),
-        address_ipv6: address(Family::V6).unwrap_or_default(),
+        address: unrequested_address(state, endpoint, requested, Family::V4).unwrap_or_default(),
+        address_ipv6: unrequested_address(state, endpoint, requested, Family::V6).unwrap_or_default(),
         mac: if mac.is_none() { endpoint.mac.to_string() } else { String::new() },
     }
+}
+
+/// Returns the endpoint's address of a family with its prefix length, unless the engine has requested the address.
+fn unrequested_address(state: &State, endpoint: &Endpoint, requested: &[IpAddr], family: Family) -> Option<String> {
+    let unrequested = endpoint.addresses.iter().filter(|address| !requested.contains(address));
+    let address = unrequested.copied().find(|address| Family::of(*address) == family)?;
+
+    let network = state.networks.get(&endpoint.network)?;
+    let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(&address))?;
+    Some(format!("{address}/{}", subnet.cidr.prefix_len()))
 }

@@ -415,7 +415,7 @@ fn more_containers_than_the_cluster_keeps_are_reported_up_to_the_bound() {
     let stopped = |number| SeenContainer { stopped: true, ..on_it(number) };
     let containers = (0..EngineNetwork::MAX_CONTAINERS + 9).map(stopped).chain([running]).collect();
     let seen = SeenEngine { networks: vec![net.clone()], containers, ..SeenEngine::default() };
-    let reported = super::reported(&seen, &net);
+    let reported = super::containers_for_report(&seen, &net);
     assert_eq!(reported.len(), EngineNetwork::MAX_CONTAINERS);
     assert!(reported.iter().any(|container| container.name == "z"), "one that runs comes first");
 }

@@ -1,8 +1,8 @@
 //! Networks that several engines create at the same time, as in a deployment on all hosts at once.
 //!
 //! The engine tells the name of a network only after the creation, when the network already has a subnet of its own. If
-//! the cluster has a network with this name and fitting settings, the engine's network becomes its copy. The engine keeps
-//! the subnet of the creation as the id of its pool, so a *placeholder* keeps that subnet from other networks: a
+//! the cluster has a network with this name and fitting settings, the engine's network becomes its copy. The engine
+//! keeps the subnet of the creation as the id of its pool, so a *placeholder* keeps that subnet from other networks: a
 //! provisional network that no engine has. Its name is the start of the engine's id of the copy.
 
 use std::time::Duration;
@@ -25,7 +25,11 @@ pub fn is_placeholder(state: &State, network: &Network) -> bool {
 
 /// Returns the network whose copy has the subnets of a placeholder.
 pub fn stands_for<'a>(state: &'a State, placeholder: &Network) -> Option<&'a Network> {
-    let node = placeholder.engine.filter(|_| is_placeholder(state, placeholder))?;
+    let node = placeholder.engine?;
+    if !is_placeholder(state, placeholder) {
+        return None;
+    }
+
     let copy =
         state.engine_networks.values().find(|copy| copy.node == node && copy.id.starts_with(&placeholder.name))?;
     state.networks.get(&copy.network)
@@ -33,13 +37,20 @@ pub fn stands_for<'a>(state: &'a State, placeholder: &Network) -> Option<&'a Net
 
 /// Returns whether a new network with these labels and without given subnets has the settings of an existing network.
 pub fn is_twin(new: &Network, labels: &Labels, existing: &Network) -> bool {
-    let settings = |network: &Network| {
-        let families: Vec<Family> = network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr())).collect();
-        (families, network.internal, network.encrypted, network.multicast, network.mtu)
-    };
-    let of_pontoon = |(key, _): &(&String, &String)| key.starts_with("pontoon.");
-    settings(new) == settings(existing)
-        && labels.iter().filter(of_pontoon).eq(existing.labels.iter().filter(of_pontoon))
+    families(new).eq(families(existing))
+        && new.internal == existing.internal
+        && new.encrypted == existing.encrypted
+        && new.multicast == existing.multicast
+        && new.mtu == existing.mtu
+        && pontoon_labels(labels).eq(pontoon_labels(&existing.labels))
+}
+
+fn families(network: &Network) -> impl Iterator<Item = Family> {
+    network.subnets.iter().map(|subnet| Family::of(subnet.cidr.addr()))
+}
+
+fn pontoon_labels(labels: &Labels) -> impl Iterator<Item = (&String, &String)> {
+    labels.iter().filter(|(key, _)| key.starts_with("pontoon."))
 }
 
 /// Returns whether a request has the subnets and the settings of an existing network.
@@ -52,12 +63,17 @@ pub fn is_copy(wanted: &CreateNetwork, existing: &Network) -> bool {
         && wanted.vni.is_none_or(|vni| vni == existing.vni)
 }
 
-/// Returns how much longer the engine of node `me` does not get a network. Compose first looks for its network, and then
-/// creates the network. Compose fails if the network arrives in between, so the network arrives with its first container.
+/// Returns how much longer the engine of node `me` does not get a network. Compose first looks for its network, and
+/// then creates the network. Compose fails if the network arrives in between, so the network arrives with its first
+/// container.
 pub fn withheld(state: &State, me: NodeId, network: &Network, now: Timestamp) -> Option<Duration> {
     let is_new =
         network.labels.contains_key(compose::PROJECT) && state.endpoints_of_network(network.id).next().is_none();
+    if !is_new || network.engine == Some(me) {
+        return None;
+    }
+
     // The clock of this node can be behind the leader's clock.
     let age = now.since(network.created).max(network.created.since(now));
-    (is_new && network.engine != Some(me) && age < WITHHELD).then(|| WITHHELD - age)
+    (age < WITHHELD).then(|| WITHHELD - age)
 }

@@ -1,5 +1,6 @@
 //! Endpoints of stopped containers, and the choice of an endpoint for a container that starts.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -14,6 +15,8 @@ use crate::containers::seen::SeenAttachment;
 
 /// Maximum number of stopped containers of one node that keep their endpoints on a network.
 const MAX_RETAINED: usize = 64;
+/// Maximum number of host bits of a range that [`max_retained`] counts. The size of an IPv6 range would overflow.
+const MAX_HOST_BITS: u32 = 16;
 
 /// Endpoints that the cluster may have ended at this node's request, with the latest epoch in such a request. Only the
 /// cluster's state tells whether an endpoint has ended.
@@ -41,8 +44,9 @@ pub struct Waiting<'a> {
 }
 
 impl<'a> Waiting<'a> {
-    fn on(self, network: NetworkId) -> impl Iterator<Item = &'a Endpoint> {
-        let endpoints = self.state.endpoints_of_node(self.me).filter(move |e| e.network == network);
+    /// Returns the endpoints of the node's stopped containers on a network.
+    fn endpoints_on(self, network: NetworkId) -> impl Iterator<Item = &'a Endpoint> {
+        let endpoints = self.state.endpoints_of_node(self.me).filter(move |endpoint| endpoint.network == network);
         endpoints.filter(move |endpoint| self.is_waiting(endpoint))
     }
 
@@ -58,81 +62,106 @@ impl<'a> Waiting<'a> {
 
     /// Returns the endpoint with all of `addresses`.
     pub fn with_addresses(self, network: NetworkId, addresses: &[IpAddr]) -> Option<&'a Endpoint> {
-        let has_all = |e: &&Endpoint| addresses.iter().all(|address| e.addresses.contains(address));
-        self.on(network).find(has_all).filter(|_| !addresses.is_empty())
+        if addresses.is_empty() {
+            return None;
+        }
+
+        self.endpoints_on(network).find(|endpoint| addresses.iter().all(|address| endpoint.addresses.contains(address)))
     }
 
     /// Returns the endpoint of the container with this name.
     pub fn of_container(self, network: NetworkId, name: &str) -> Option<&'a Endpoint> {
-        self.on(network).find(|endpoint| self.container_of(endpoint).is_some_and(|container| container.name == name))
+        self.endpoints_on(network)
+            .find(|endpoint| self.container_of(endpoint).is_some_and(|container| container.name == name))
     }
 
     /// Returns the endpoint of the container that most likely starts: the container that stopped last. Containers with
     /// a user-chosen address are skipped. After an address of one family, an engine requests the address of the other
     /// family: both belong to the same endpoint.
     pub fn likeliest(self, network: NetworkId, family: Family) -> Option<&'a Endpoint> {
-        let guessed = |e: &&Endpoint| self.container_of(e).is_some_and(|container| !container.fixed);
-        let is_handed = |e: &Endpoint, of: Family| {
-            e.addresses.iter().any(|a| Family::of(*a) == of && self.handed.contains(&(network, *a)))
-        };
         let other = if family == Family::V4 { Family::V6 } else { Family::V4 };
-        let half = self.on(network).find(|e| is_handed(e, other) && !is_handed(e, family));
-        let free = |e: &&Endpoint| !is_handed(e, family) && !is_handed(e, other);
-        let is_ours = |e: &Endpoint| !is_given_up(self.given_up, e.id, e.epoch);
-        // If the state still shows an ended endpoint as up, the endpoint stopped last.
-        let when = |e: &Endpoint| (e.is_up(), stopped(self.state, e));
-        let all = || self.on(network).filter(guessed).filter(free);
-        half.or_else(|| all().max_by_key(|e| (is_ours(e), when(e), e.id)))
+        let half_handed = self
+            .endpoints_on(network)
+            .find(|endpoint| self.is_handed(endpoint, other) && !self.is_handed(endpoint, family));
+        if half_handed.is_some() {
+            return half_handed;
+        }
+
+        let candidates = self
+            .endpoints_on(network)
+            .filter(|endpoint| self.container_of(endpoint).is_some_and(|container| !container.fixed))
+            .filter(|endpoint| !self.is_handed(endpoint, family) && !self.is_handed(endpoint, other));
+        candidates.max_by_key(|endpoint| {
+            let is_kept = !is_given_up(self.given_up, endpoint.id, endpoint.epoch);
+            // If the state still shows an ended endpoint as up, the endpoint stopped last.
+            (is_kept, endpoint.is_up(), stop_time(self.state, endpoint), endpoint.id)
+        })
+    }
+
+    /// Returns whether the engine has just received the endpoint's address of a family.
+    fn is_handed(self, endpoint: &Endpoint, family: Family) -> bool {
+        let mut addresses = endpoint.addresses.iter().copied();
+        addresses.any(|address| Family::of(address) == family && self.handed.contains(&(endpoint.network, address)))
     }
 }
 
 impl EngineView<'_> {
     /// Removes stopped endpoints without a container.
-    pub(super) fn forgotten(&self) -> Vec<EngineStep> {
+    pub(super) fn forget_steps(&self) -> Vec<EngineStep> {
         let networks = self.state.networks.values();
-        networks.flat_map(|network| self.forgotten_on(network)).map(forget).collect()
+        networks.flat_map(|network| self.unneeded_endpoints(network)).map(forget).collect()
     }
 
     /// Creates and removes spares. A network without containers of this engine has no spares, so that a user can remove
     /// the network.
-    pub(super) fn spares(&self, network: &Network) -> Vec<EngineStep> {
+    pub(super) fn spare_steps(&self, network: &Network) -> Vec<EngineStep> {
         let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
-        if !own().any(|endpoint| self.has_on(endpoint, network)) {
+        if !own().any(|endpoint| self.has_container(endpoint, network)) {
             return own().filter(|endpoint| endpoint.is_spare()).map(forget).collect();
         }
+
         let create = self.state.lacks_spare(network, self.me).then_some(EngineStep::Spares(network.id));
         self.state.surplus_spares(network, self.me).map(forget).chain(create).collect()
     }
 
-    fn forgotten_on(&self, network: &Network) -> Vec<&Endpoint> {
+    /// Returns the stopped endpoints on a network that this node gives up. A container keeps at most one endpoint, and
+    /// only the [`max_retained`] containers that stopped last keep a stopped endpoint.
+    fn unneeded_endpoints(&self, network: &Network) -> Vec<&Endpoint> {
         let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
-        let mut waiting: Vec<&Endpoint> = own().filter(|e| e.state == EndpointState::Stopped).collect();
+        let mut stopped: Vec<&Endpoint> = own().filter(|endpoint| endpoint.state == EndpointState::Stopped).collect();
         // The endpoint that stopped last comes first.
-        waiting.sort_by_key(|endpoint| std::cmp::Reverse((stopped(self.state, endpoint), endpoint.id)));
-        let mut served: BTreeSet<&str> =
-            own().filter(|e| e.is_up()).filter_map(|e| e.container_id.as_deref()).collect();
-        let (mut retained, most) = (0, max_retained(self.state, network));
-        waiting.retain(|endpoint| {
-            let is_first = |id| served.insert(id);
-            let has_capacity = self.has_on(endpoint, network) && retained < most;
-            let stays = has_capacity && endpoint.container_id.as_deref().is_some_and(is_first);
-            retained += usize::from(stays);
-            !stays
-        });
-        waiting
+        stopped.sort_by_key(|endpoint| Reverse((stop_time(self.state, endpoint), endpoint.id)));
+
+        let running = own().filter(|endpoint| endpoint.is_up());
+        let mut with_endpoint: BTreeSet<&str> =
+            running.filter_map(|endpoint| endpoint.container_id.as_deref()).collect();
+        let limit = max_retained(self.state, network);
+
+        let mut retained = 0;
+        let mut unneeded = Vec::new();
+        for endpoint in stopped {
+            let may_stay = self.has_container(endpoint, network) && retained < limit;
+            if may_stay && endpoint.container_id.as_deref().is_some_and(|id| with_endpoint.insert(id)) {
+                retained += 1;
+            } else {
+                unneeded.push(endpoint);
+            }
+        }
+        unneeded
     }
 
     /// Returns whether the engine has the endpoint's container on the network. A lost network counts, because the
     /// engine will get the network again.
-    fn has_on(&self, endpoint: &Endpoint, network: &Network) -> bool {
-        let here = self.here.get(&network.id).map(|net| net.id.as_str());
-        let is_there = |id: &str| self.seen.networks.iter().any(|net| net.id == id);
-        let mut its =
-            self.seen.containers.iter().filter(|container| Some(&container.id) == endpoint.container_id.as_ref());
-        let is_on = |on: &SeenAttachment| {
-            Some(on.network.as_str()) == here || on.name == network.name && !is_there(&on.network)
+    fn has_container(&self, endpoint: &Endpoint, network: &Network) -> bool {
+        let copy_id = self.copies.get(&network.id).map(|copy| copy.id.as_str());
+        let is_on_network = |attachment: &SeenAttachment| {
+            Some(attachment.network.as_str()) == copy_id
+                || (attachment.name == network.name && self.lacks_network(attachment))
         };
-        its.any(|container| container.attachments.iter().any(is_on))
+
+        let mut containers =
+            self.seen.containers.iter().filter(|container| Some(&container.id) == endpoint.container_id.as_ref());
+        containers.any(|container| container.attachments.iter().any(is_on_network))
     }
 }
 
@@ -141,7 +170,7 @@ fn forget(endpoint: &Endpoint) -> EngineStep {
 }
 
 /// Returns the time when a stopped endpoint stopped.
-fn stopped(state: &State, endpoint: &Endpoint) -> Option<Timestamp> {
+fn stop_time(state: &State, endpoint: &Endpoint) -> Option<Timestamp> {
     let lease = endpoint.addresses.first().and_then(|address| state.leases.get(&(endpoint.network, *address)));
     lease.map(|lease| lease.since)
 }
@@ -149,11 +178,13 @@ fn stopped(state: &State, endpoint: &Endpoint) -> Option<Timestamp> {
 /// Returns the maximum number of stopped containers per node that keep their addresses on a network. All nodes together
 /// keep at most a quarter of the addresses, but every node keeps at least one.
 fn max_retained(state: &State, network: &Network) -> usize {
-    let bits = |subnet: &Subnet| {
-        let range = subnet.ip_range.unwrap_or(subnet.cidr);
-        u32::from(range.max_prefix_len() - range.prefix_len()).min(16)
-    };
-    let addresses = network.subnets.iter().map(bits).min().map_or(0, |bits| 1 << bits);
+    let addresses = network.subnets.iter().map(host_bits).min().map_or(0, |bits| 1 << bits);
     let engines = state.engines_of_network(network.id).count().max(1);
     (addresses / 4 / engines).clamp(1, MAX_RETAINED)
+}
+
+/// Returns the number of host bits of the range from which containers get addresses, up to [`MAX_HOST_BITS`].
+fn host_bits(subnet: &Subnet) -> u32 {
+    let range = subnet.ip_range.unwrap_or(subnet.cidr);
+    u32::from(range.max_prefix_len() - range.prefix_len()).min(MAX_HOST_BITS)
 }

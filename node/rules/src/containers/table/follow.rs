@@ -1,4 +1,5 @@
-//! News from the log: granted and returned addresses, and removed networks. The log has the last word on each address.
+//! Changes from the log: granted and returned addresses, and removed networks. The log has the last word on each
+//! address.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -14,8 +15,8 @@ use super::stock::Timer;
 use super::{Context, Holding, Step, Table};
 
 impl Table {
-    /// Creates a table from a replica that has every acknowledged write. `may_have_ended`: whether the node has asked the
-    /// log to end an endpoint, and has got no answer.
+    /// Creates a table from a replica that has every acknowledged write. `may_have_ended`: whether the node has asked
+    /// the log to end an endpoint, and has got no answer.
     pub fn from_replica(context: Context<'_>, may_have_ended: impl Fn(&Endpoint) -> bool) -> Self {
         let mut table = Self::default();
         for network in context.replica.networks.keys() {
@@ -28,6 +29,7 @@ impl Table {
         table
     }
 
+    /// Updates the holding of a network from the replica, and ends its expired offers.
     pub(super) fn follow(&mut self, context: Context<'_>, id: NetworkId) {
         let Context { replica, me, now, .. } = context;
         let known = self.holdings.get(&id);
@@ -38,7 +40,7 @@ impl Table {
         if holding.is_known_to(context) {
             let Some(network) = replica.networks.get(&id).filter(|network| !network.provisional) else {
                 let why = "the network was removed; create the network and the container again";
-                self.losses.extend(holding.rows().filter_map(|row| loss(&row.endpoint, why)));
+                self.losses.extend(holding.rows().filter_map(|row| loss_warning(&row.endpoint, why)));
                 self.holdings.remove(&id);
                 return;
             };
@@ -48,7 +50,7 @@ impl Table {
             if is_outdated {
                 step.import();
             }
-            self.losses.extend(step.drop_misfits());
+            self.losses.extend(step.drop_refused_rows());
             step.follow_block();
 
             if known.is_none_or(|known| known.stock != holding.stock) {
@@ -58,6 +60,7 @@ impl Table {
             return;
         }
 
+        // An unchanged holding keeps its `Arc`, which the copies of the table share.
         if known.is_none_or(|known| **known != holding) {
             self.holdings.insert(id, Arc::new(holding));
         }
@@ -70,7 +73,8 @@ impl Holding {
         context.replica.applied_index.0 >= self.stock.index && context.replica.nodes.contains_key(&context.me)
     }
 
-    /// Returns whether the table went back in time. A node records the number of its reports before it sends the next one.
+    /// Returns whether the table went back in time. A node records the number of its reports before it sends the next
+    /// report.
     pub(super) fn is_reverted(&self, reports_in_log: u64) -> bool {
         reports_in_log > self.stock.reports + 1
     }
@@ -85,32 +89,38 @@ impl Step<'_> {
         self.holding.stock.returned.clear();
 
         for endpoint in replica.reported_endpoints(network, me).filter(|endpoint| !endpoint.is_spare()) {
-            let is_rival = |own: &Endpoint| {
-                own.name == endpoint.name
-                    || own.mac == endpoint.mac
-                    || own.engine_id == endpoint.engine_id
-                    || own.addresses.iter().any(|address| endpoint.addresses.contains(address))
-            };
-
-            // A container that has started since the reversal is newer than the replica's row.
-            let lease = endpoint.addresses.first().and_then(|address| replica.leases.get(&(network, *address)));
-            let changed = lease.map_or(endpoint.created, |lease| lease.since);
-            if self.holding.find(|own| own.is_up() && own.created > changed && is_rival(own)).is_none() {
-                self.holding.rows.retain(|_, row| !is_rival(&row.endpoint));
-                self.holding.insert(Row { endpoint: endpoint.clone(), workload: replica.workload(endpoint).cloned() });
-            }
+            self.import_row(endpoint);
         }
 
         let copy = replica.engine_networks.get(&(network, me));
         for fixed in copy.iter().flat_map(|copy| &copy.containers).filter(|container| container.fixed) {
-            let row = self.holding.find(|own| own.container_id.as_ref() == Some(&fixed.id)).cloned();
-            self.holding.stock.chosen.extend(row.into_iter().flat_map(|row| row.endpoint.addresses));
+            if let Some(row) = self.holding.find(|own| own.container_id.as_ref() == Some(&fixed.id)).cloned() {
+                self.holding.stock.chosen.extend(row.endpoint.addresses);
+            }
         }
-        self.holding.copy = self.holding.copy.take().or_else(|| copy.cloned().map(Arc::new));
+
+        if self.holding.copy.is_none() {
+            self.holding.copy = copy.cloned().map(Arc::new);
+        }
+    }
+
+    /// Adds an endpoint of the replica, in place of the rows that conflict with the endpoint.
+    fn import_row(&mut self, endpoint: &Endpoint) {
+        let replica = self.context.replica;
+        let lease = endpoint.addresses.first().and_then(|address| replica.leases.get(&(self.network.id, *address)));
+        let changed = lease.map_or(endpoint.created, |lease| lease.since);
+
+        // A container that has started since the reversal is newer than the replica's row.
+        if self.holding.find(|own| own.is_up() && own.created > changed && conflicts(own, endpoint)).is_some() {
+            return;
+        }
+
+        self.holding.rows.retain(|_, row| !conflicts(&row.endpoint, endpoint));
+        self.holding.insert(Row { endpoint: endpoint.clone(), workload: replica.workload(endpoint).cloned() });
     }
 
     /// Removes the rows that the log would refuse. Returns the warnings.
-    fn drop_misfits(&mut self) -> Vec<String> {
+    fn drop_refused_rows(&mut self) -> Vec<String> {
         let replica = self.context.replica;
         let unreported: Vec<Arc<Row>> = self.holding.rows.values().filter(|row| !row.is_in(replica)).cloned().collect();
         let mut losses = Vec::new();
@@ -122,12 +132,13 @@ impl Step<'_> {
             let can_give_way = refusal.reason == Reason::EndpointNameTaken && row.endpoint.is_named();
             if !can_give_way || self.put(without_name(&row)).is_err() {
                 self.remove(row.endpoint.id);
-                losses.extend(loss(&row.endpoint, &format!("{}; {}", refusal.message, refusal.hint)));
+                losses.extend(loss_warning(&row.endpoint, &format!("{}; {}", refusal.message, refusal.hint)));
             }
         }
         losses
     }
 
+    /// Updates the stock from the node's block: drops the addresses that the node has lost, and adds the granted ones.
     fn follow_block(&mut self) {
         let Context { replica, me, now, .. } = self.context;
         let block = replica.block(self.network.id, me);
@@ -147,12 +158,21 @@ impl Step<'_> {
             }
         }
 
+        // A new report in the log makes the other nodes drop the rows that they have got directly.
         stock.is_shared &= stock.reports == block.reports;
         stock.reports = block.reports;
     }
 }
 
+/// Returns whether two endpoints have the same name, MAC or engine id, or an address in common.
+fn conflicts(own: &Endpoint, other: &Endpoint) -> bool {
+    own.name == other.name
+        || own.mac == other.mac
+        || own.engine_id == other.engine_id
+        || own.addresses.iter().any(|address| other.addresses.contains(address))
+}
+
 /// Returns the warning about a lost endpoint, if its container runs.
-fn loss(endpoint: &Endpoint, why: &str) -> Option<String> {
+fn loss_warning(endpoint: &Endpoint, why: &str) -> Option<String> {
     endpoint.is_up().then(|| format!("container {} has lost a network: {why}", endpoint.name))
 }

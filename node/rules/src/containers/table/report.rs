@@ -1,4 +1,4 @@
-//! News for the log. A report is the difference between the table and the replica, so the table needs no queue.
+//! Changes for the log. A report is the difference between the table and the replica, so the table needs no queue.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -44,6 +44,7 @@ impl Table {
             // The node no longer uses a removed network.
             return block?.removed.is_some().then(|| ReportContainers::empty(id, me, 0));
         };
+
         let network = replica.networks.get(&id)?;
         if !holding.is_known_to(context) || holding.stock.reports != replica.report_count(id, me) {
             return None;
@@ -61,13 +62,15 @@ impl Table {
 
     /// Returns whether [`super::Event::Returning`] would return an address.
     pub fn has_returns(&self, context: Context<'_>, id: NetworkId) -> bool {
-        let found = self.holdings.get(&id).zip(context.replica.networks.get(&id));
-        found.is_some_and(|(holding, network)| !holding.due_for_return(context, network).is_empty())
+        let Some(holding) = self.holdings.get(&id) else { return false };
+        let Some(network) = context.replica.networks.get(&id) else { return false };
+
+        !holding.due_for_return(context, network).is_empty()
     }
 }
 
 impl Holding {
-    /// `known`: the node's endpoints on this network in the replica.
+    /// Returns the changes that the replica lacks. `known`: the node's endpoints on this network in the replica.
     fn difference(
         &self,
         replica: &State,
@@ -100,7 +103,9 @@ impl Holding {
         for id in &changes.removed {
             self.rows.remove(id);
         }
-        changes.rows.into_iter().for_each(|row| self.insert(row));
+        for row in changes.rows {
+            self.insert(row);
+        }
 
         if let Some(copy) = changes.copy {
             self.copy = Some(Arc::new(copy)).filter(|copy| !copy.id.is_empty());
@@ -108,6 +113,7 @@ impl Holding {
         self.stock.reports = changes.base;
     }
 
+    /// Returns the copy if it differs from `old`. A copy with an empty id stands for the removal of the copy.
     fn changed_copy(&self, old: Option<&EngineNetwork>) -> Option<EngineNetwork> {
         match self.copy.as_deref() {
             Some(copy) => (Some(copy) != old).then(|| copy.clone()),

@@ -27,6 +27,7 @@ pub struct Request {
 /// An address that the engine has got for a container.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Offer {
+    /// Time of the offer.
     pub(super) since: u64,
     pub(super) basis: Basis,
 }
@@ -65,21 +66,34 @@ pub fn restartable(view: &State, me: NodeId, network: NetworkId) -> Vec<EngineCo
 }
 
 impl Step<'_> {
+    /// Offers an address to the engine. The order of preference: the chosen or reserved address, the container's
+    /// earlier address, the address that has been free longest, and a last resort.
     pub(super) fn request(&mut self, request: &Request) -> Result<Answer, Rejection> {
         let name = request.name.as_deref();
 
         if let Some(address) = request.address.or_else(|| self.reserved_address(request)) {
-            let is_here = self.has_chosen(address, name)?;
+            if !self.can_give_chosen(address, name)? {
+                return Ok(Answer::Lacks(Some(address)));
+            }
+
             let basis = if self.is_seized(address, name) { Basis::Seized } else { Basis::Chosen };
-            return Ok(if is_here { self.offer(address, basis) } else { Answer::Lacks(Some(address)) });
+            return Ok(self.offer(address, basis));
         }
+
         if let Some(address) = self.own_address(request) {
             return Ok(self.offer(address, Basis::Own));
         }
 
-        let last_resort = || self.last_resort(request.family).filter(|_| request.is_last_resort);
-        let address = self.longest_free(request.family).or_else(last_resort);
-        Ok(address.map_or(Answer::Lacks(None), |address| self.offer(address, Basis::Any)))
+        if let Some(address) = self.longest_free(request.family) {
+            return Ok(self.offer(address, Basis::Any));
+        }
+
+        if request.is_last_resort
+            && let Some(address) = self.last_resort(request.family)
+        {
+            return Ok(self.offer(address, Basis::Any));
+        }
+        Ok(Answer::Lacks(None))
     }
 
     fn offer(&mut self, address: IpAddr, basis: Basis) -> Answer {
@@ -87,15 +101,24 @@ impl Step<'_> {
         Answer::Address(address)
     }
 
+    /// Returns whether an absent host may still know an address as that of a container with another name.
     fn is_seized(&self, address: IpAddr, name: Option<&str>) -> bool {
-        let stopped = self.holding.row_with(address).map(|row| &row.endpoint.name);
-        let last = stopped.or_else(|| Some(&self.holding.stock.get(address)?.last.as_ref()?.name));
+        let Some(name) = name else { return false };
+        self.context.has_absent_hosts && self.last_holder(address).is_some_and(|last| last != name)
+    }
 
-        self.context.has_absent_hosts && last.zip(name).is_some_and(|(last, name)| last != name)
+    /// Returns the name of the container that has an address, or else of the container that has released the address.
+    fn last_holder(&self, address: IpAddr) -> Option<&str> {
+        if let Some(row) = self.holding.row_with(address) {
+            return Some(&row.endpoint.name);
+        }
+
+        let last = self.holding.stock.get(address)?.last.as_ref()?;
+        Some(&last.name)
     }
 
     /// Returns whether the node can give a chosen address to a container without the log.
-    fn has_chosen(&self, address: IpAddr, name: Option<&str>) -> Result<bool, Rejection> {
+    fn can_give_chosen(&self, address: IpAddr, name: Option<&str>) -> Result<bool, Rejection> {
         let refuse = |reason: Reason, why: String| {
             let message = format!("a container cannot have {address} of network {}: {why}", self.network.name);
             Err(Rejection::new(reason, message, "ask for another one, or for none"))
@@ -133,31 +156,34 @@ impl Step<'_> {
         // An engine requests the addresses of one container in a row, so the first address identifies the container.
         let is_identified = |address| self.holding.offers.get(address).is_some_and(|offer| offer.basis.is_successor());
         let stopped = self.stopped().filter(|own| Some(&*own.name) == name || own.addresses.iter().any(is_identified));
-        let released = self.holding.stock.free.iter().rev().filter(|free| free.was_of(name)).map(|free| free.address);
+        let released =
+            self.holding.stock.free.iter().rev().filter(|free| free.was_held_by(name)).map(|free| free.address);
 
-        let mut had = stopped.flat_map(|own| own.addresses.iter().copied()).chain(released);
-        had.find(|address| self.is_open(*address, request.family))
+        let mut earlier = stopped.flat_map(|own| own.addresses.iter().copied()).chain(released);
+        earlier.find(|address| self.is_assignable(*address, request.family))
     }
 
     fn longest_free(&self, family: Family) -> Option<IpAddr> {
         let stock = &self.holding.stock;
         let mut settled = stock.free.iter().filter(|free| free.is_settled(self.context.now)).map(|free| free.address);
 
-        settled.find(|address| self.is_open(*address, family) && !stock.chosen.contains(address))
+        settled.find(|address| self.is_assignable(*address, family) && !stock.chosen.contains(address))
     }
 
+    /// Returns a free address, even if it has not settled, or else the address of a stopped container. Free addresses
+    /// that a user has chosen come last.
     fn last_resort(&self, family: Family) -> Option<IpAddr> {
         let stock = &self.holding.stock;
         let is_chosen = |address: &IpAddr| stock.chosen.contains(address);
         let free = || stock.free.iter().map(|free| free.address);
         let kept = self.stopped().flat_map(|own| own.addresses.iter().copied());
 
-        let mut all = free().chain(kept).filter(|address| !is_chosen(address)).chain(free().filter(is_chosen));
-        all.find(|address| self.is_open(*address, family))
+        let mut candidates = free().chain(kept).filter(|address| !is_chosen(address)).chain(free().filter(is_chosen));
+        candidates.find(|address| self.is_assignable(*address, family))
     }
 
     /// Returns whether a container may get an address that it has not asked for.
-    fn is_open(&self, address: IpAddr, family: Family) -> bool {
+    fn is_assignable(&self, address: IpAddr, family: Family) -> bool {
         let mut ranges = self.network.subnets.iter().map(|subnet| subnet.ip_range.unwrap_or(subnet.cidr));
 
         Family::of(address) == family
@@ -166,6 +192,7 @@ impl Step<'_> {
             && self.reservation(address).is_none()
     }
 
+    /// Returns the name for which an address is reserved.
     fn reservation(&self, address: IpAddr) -> Option<&str> {
         self.context.replica.leases.get(&(self.network.id, address))?.reserved_for.as_deref()
     }

@@ -39,6 +39,8 @@ pub struct ContainerNames {
 }
 
 impl Step<'_> {
+    /// Creates the endpoint of a starting container from offered addresses. A successor takes over the row that has
+    /// the same addresses.
     pub(super) fn start(&mut self, start: Start) -> Result<Answer, Rejection> {
         let addresses = &start.addresses;
         if let Some(address) = addresses.iter().find(|address| !self.holding.offers.contains_key(address)) {
@@ -55,29 +57,34 @@ impl Step<'_> {
             None => self.new_row(&start, is_successor),
         };
         if self.holding.row_of_engine(&start.engine_id).is_some_and(|other| other.endpoint.id != row.endpoint.id) {
-            return Err(made_twice(&start.engine_id));
+            return Err(duplicate_endpoint(&start.engine_id));
         }
 
         // An older replica can show a chosen MAC as taken.
         if start.mac.is_some() {
             self.holding.stock.index = self.holding.stock.index.max(self.context.replica.applied_index.0);
         }
+
         row.endpoint.created = self.context.now;
         row.endpoint.mac = start.mac.unwrap_or(row.endpoint.mac);
         self.take_mac(&row.endpoint)?;
-        addresses.iter().for_each(|address| self.take_address(*address));
+        for address in addresses {
+            self.take_address(*address);
+        }
 
         self.holding.stock.is_unwanted = false;
 
         let answer = Answer::Endpoint(Box::new(row.endpoint.clone()));
-        self.put(row).map(|()| answer)
+        self.put(row)?;
+        Ok(answer)
     }
 
     /// Returns the row for a new container. The stopped containers with its addresses lose their rows.
     fn new_row(&mut self, start: &Start, is_successor: bool) -> Row {
         for address in &start.addresses {
-            let holder = self.holding.row_with(*address).map(|row| row.endpoint.id);
-            holder.into_iter().for_each(|holder| self.remove(holder));
+            if let Some(holder) = self.holding.row_with(*address) {
+                self.remove(holder.endpoint.id);
+            }
         }
 
         let mut endpoint = Endpoint {
@@ -104,6 +111,8 @@ impl Step<'_> {
         Row { endpoint, workload: None }
     }
 
+    /// Returns whether a new container may have the MAC that follows from its addresses.
+    ///
     /// Kernels forward frames and grant rights by the MAC. With the usual MAC, a host that has missed the end of an
     /// address's last holder would give the new container the traffic and the rights of that holder.
     fn may_have_usual_mac(&self, new: &Endpoint, is_successor: bool) -> bool {
@@ -115,6 +124,7 @@ impl Step<'_> {
         let Some(free) = new.addresses.first().and_then(|address| self.holding.stock.get(*address)) else {
             return true;
         };
+
         let is_forgotten = free.is_settled(self.context.now)
             && !self.context.has_absent_hosts
             && replica.endpoint_with_address(new.network, free.address).is_none();
@@ -124,6 +134,7 @@ impl Step<'_> {
     /// Frees the MAC of a starting container. A stopped container with the MAC is usually the same container.
     fn take_mac(&mut self, new: &Endpoint) -> Result<(), Rejection> {
         self.context.replica.check_own_mac(new)?;
+
         let holder = self.holding.find(|other| other.mac == new.mac && other.id != new.id);
         let Some(mut holder) = holder.cloned() else { return Ok(()) };
 
@@ -138,25 +149,24 @@ impl Step<'_> {
         self.put(holder)
     }
 
+    /// Takes an offered address out of the stock, and records whether a user has chosen the address.
     fn take_address(&mut self, address: IpAddr) {
+        let offer = self.holding.offers.remove(&address);
         let stock = &mut self.holding.stock;
         stock.free.retain(|free| free.address != address);
 
-        if self
-            .holding
-            .offers
-            .remove(&address)
-            .is_some_and(|offer| matches!(offer.basis, Basis::Chosen | Basis::Seized))
-        {
+        if offer.is_some_and(|offer| matches!(offer.basis, Basis::Chosen | Basis::Seized)) {
             stock.chosen.insert(address);
         } else {
             stock.chosen.remove(&address);
         }
     }
 
+    /// Records the names of a container that does not run yet.
     pub(super) fn identify(&mut self, engine_id: &str, names: ContainerNames) -> Result<(), Rejection> {
         let is_starting = |row: &&Row| row.endpoint.state == EndpointState::Pending;
         let Some(row) = self.holding.row_of_engine(engine_id).filter(is_starting).cloned() else { return Ok(()) };
+
         let endpoint = Endpoint {
             name: names.name,
             container_id: Some(names.id),
@@ -170,11 +180,13 @@ impl Step<'_> {
         self.put_named(Row { endpoint, workload: row.workload })
     }
 
+    /// Records the names, the sandbox and the ports of a running container.
     pub(super) fn place(&mut self, engine_id: &str, placed: PlaceEndpoint) -> Result<(), Rejection> {
-        // The container can have stopped since the look at the engine.
+        // The container can have stopped since the daemon inspected the engine.
         let Some(row) = self.holding.row_of_engine(engine_id).filter(|row| row.endpoint.is_up()).cloned() else {
             return Ok(());
         };
+
         let endpoint = Endpoint {
             state: EndpointState::Active,
             name: placed.name,
@@ -218,6 +230,7 @@ impl Step<'_> {
         if endpoint.container_id.is_none() {
             return self.remove(endpoint.id);
         }
+
         let endpoint = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
         self.holding.insert(Row { endpoint, workload });
     }
@@ -239,6 +252,7 @@ impl Step<'_> {
         }
     }
 
+    /// Records the engine's copy of the network. A copy with an empty id stands for the removal of the copy.
     pub(super) fn set_copy(&mut self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), Rejection> {
         self.context.replica.check_copy(&copy)?;
         if self.holding.copy.as_ref().is_none_or(|old| old.id != copy.id) {
@@ -249,7 +263,9 @@ impl Step<'_> {
         let stopped: Vec<Row> = self.holding.rows().filter(|row| !row.endpoint.is_up()).cloned().collect();
         for mut row in stopped {
             let listed = copy.containers.iter().find(|listed| Some(&listed.id) == row.endpoint.container_id.as_ref());
-            if let Some(listed) = listed.filter(|listed| self.holding.find(|own| own.name == listed.name).is_none()) {
+            let Some(listed) = listed else { continue };
+
+            if self.holding.find(|own| own.name == listed.name).is_none() {
                 row.endpoint.name.clone_from(&listed.name);
                 self.holding.insert(row);
             }
@@ -268,6 +284,7 @@ impl Step<'_> {
             let message = format!("there is a container {name} on network {} and this node already", self.network.name);
             return Err(Rejection::new(Reason::EndpointNameTaken, message, "rename one of the two containers"));
         }
+
         self.holding.insert(row);
         Ok(())
     }
@@ -280,7 +297,8 @@ pub(super) fn without_name(row: &Row) -> Row {
     row
 }
 
-pub(super) fn made_twice(engine_id: &str) -> Rejection {
+/// Returns the rejection of a second endpoint with the same engine id.
+pub(super) fn duplicate_endpoint(engine_id: &str) -> Rejection {
     let message = format!("endpoint {engine_id} of the engine is there already");
     Rejection::new(Reason::AlreadyAttached, message, "make each endpoint once")
 }

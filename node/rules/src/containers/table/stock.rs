@@ -32,6 +32,7 @@ impl Timer {
             Self::Surplus => Duration::from_secs(1),
             Self::Chosen => Lease::COOLING,
         };
+
         Duration::from_millis(now.0.abs_diff(since)) >= period
     }
 }
@@ -58,6 +59,7 @@ pub struct Stock {
     pub(super) returned: BTreeSet<IpAddr>,
 }
 
+/// An address that the node may give to a container.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct FreeAddress {
     pub(super) address: IpAddr,
@@ -67,6 +69,7 @@ pub(super) struct FreeAddress {
     pub(super) last: Option<LastHolder>,
 }
 
+/// The container that has released an address.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LastHolder {
     pub(super) name: String,
@@ -74,11 +77,12 @@ pub(super) struct LastHolder {
 }
 
 impl FreeAddress {
+    /// Returns whether no cached DNS answer can have the address any more.
     pub(super) fn is_settled(&self, now: Timestamp) -> bool {
         self.last.is_none() || Timer::Settling.is_over(self.since, now)
     }
 
-    pub(super) fn was_of(&self, name: Option<&str>) -> bool {
+    pub(super) fn was_held_by(&self, name: Option<&str>) -> bool {
         self.last.as_ref().is_some_and(|last| Some(last.name.as_str()) == name)
     }
 }
@@ -101,19 +105,20 @@ impl Holding {
         let Context { replica, me, now, .. } = context;
         let Some(block) = replica.blocks.get(&(network.id, me)) else { return BTreeSet::new() };
 
-        let is_chosen = |free: &FreeAddress| self.stock.chosen.contains(&free.address);
-        // The next container with the name of a reservation can start on any host.
-        let is_reserved = |free: &FreeAddress| {
-            replica.leases.get(&(network.id, free.address)).is_some_and(|lease| lease.reserved_for.is_some())
-                && (free.last.is_some() || Timer::Surplus.is_over(free.since, now))
-        };
         let idle = || self.stock.free.iter().filter(|free| !self.offers.contains_key(&free.address));
-        let is_due = |free: &&FreeAddress| {
-            block.recalled.contains(&free.address)
-                || is_reserved(free)
-                || is_chosen(free) && Timer::Chosen.is_over(free.since, now)
-        };
-        let mut due: BTreeSet<IpAddr> = idle().filter(is_due).map(|free| free.address).collect();
+
+        let mut due = BTreeSet::new();
+        for free in idle() {
+            // The next container with the name of a reservation can start on any host.
+            let lease = replica.leases.get(&(network.id, free.address));
+            let is_reserved = lease.is_some_and(|lease| lease.reserved_for.is_some())
+                && (free.last.is_some() || Timer::Surplus.is_over(free.since, now));
+            let is_long_unused = self.stock.chosen.contains(&free.address) && Timer::Chosen.is_over(free.since, now);
+
+            if block.recalled.contains(&free.address) || is_reserved || is_long_unused {
+                due.insert(free.address);
+            }
+        }
 
         for subnet in &network.subnets {
             let newest_first = idle().rev().filter(|free| subnet.cidr.contains(&free.address));
@@ -125,6 +130,7 @@ impl Holding {
 }
 
 impl Step<'_> {
+    /// Stops the use of the addresses that are due. The next report returns them to the log.
     pub(super) fn return_addresses(&mut self) {
         let due = self.holding.due_for_return(self.context, self.network);
 

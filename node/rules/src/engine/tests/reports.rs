@@ -37,7 +37,7 @@ fn a_fixed_address_counts_on_its_own_network_only() {
     let mut both = container("c", &[("a", ""), ("b", "")]);
     both.attachments[0].fixed = true;
     let seen = SeenEngine { containers: vec![both], ..SeenEngine::default() };
-    assert_eq!(["a", "b"].map(|id| reported(&seen, &own(id, id))[0].fixed), [true, false]);
+    assert_eq!(["a", "b"].map(|id| containers_for_report(&seen, &own(id, id))[0].fixed), [true, false]);
 }
 
 #[test]
@@ -45,7 +45,7 @@ fn a_report_fills_three_quarters_of_a_command_at_most() {
     // With its framing, each container takes 256 bytes.
     let large = |n| SeenContainer { id: format!("{n:064}"), ..container(&format!("{n:0176}"), &[("w", "")]) };
     let seen = SeenEngine { containers: (0..800).map(large).collect(), ..SeenEngine::default() };
-    assert_eq!(reported(&seen, &own("w", "web")).len() * 256, MAX_COMMAND_BYTES / 4 * 3);
+    assert_eq!(containers_for_report(&seen, &own("w", "web")).len() * 256, MAX_COMMAND_BYTES / 4 * 3);
 }
 
 #[test]
