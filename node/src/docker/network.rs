@@ -41,6 +41,8 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
 const INTERNAL: &str = "com.docker.network.internal";
+/// Names of the user's `-o` options. docs/labels.md lists them.
+const OPTIONS: [&str; 5] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast"];
 
 /// Creates a network in the cluster, or adds an existing network of the cluster to the engine.
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
@@ -291,8 +293,7 @@ fn wanted_network(
 
 /// Returns an error for the first option that the driver does not have.
 fn check_option_names(options: &Map<String, Value>) -> Result<(), DaemonError> {
-    let known = [DRIVER_MTU, "mtu", "vni", "encrypted", "multicast"];
-    let Some(unknown) = options.keys().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
+    let Some(unknown) = options.keys().find(|name| !OPTIONS.contains(&name.as_str())) else { return Ok(()) };
 
     let message = format!("the network driver {DRIVER} has no option {unknown:?}");
     let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, or these keys in driver_opts";
@@ -481,4 +482,18 @@ async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<No
     let unused = applied.wait_for(|_| is_unused(&member.store().state(), network));
     let has_become_unused = matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
     if has_become_unused { remove().await } else { Err(in_use) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::OPTIONS;
+
+    #[test]
+    fn the_manual_lists_every_driver_option() {
+        let manual = include_str!("../../../docs/labels.md");
+        let rows = manual.lines().filter_map(|row| row.strip_prefix("| `")?.split_once("` | driver option |"));
+        let listed: Vec<&str> = rows.map(|(key, _)| key).collect();
+
+        assert_eq!(listed, OPTIONS);
+    }
 }

@@ -310,10 +310,20 @@ fn a_wrong_key_gets_its_cure_and_a_foreign_key_gets_none() {
 #[test]
 fn the_manual_lists_every_label() {
     let manual = include_str!("../../../../docs/labels.md");
-    let listed: Vec<&str> = manual.lines().filter_map(|row| row.strip_prefix("| `")?.split('`').next()).collect();
-    let labels = KEYS.iter().filter(|(_, kind)| !matches!(kind, KeyKind::NetworkFlag(_)));
+    let rows = manual.lines().filter_map(|row| {
+        let (key, cells) = row.strip_prefix("| `")?.split_once("` | ")?;
+        Some((key, cells.split_once(" |")?.0))
+    });
 
-    assert_eq!(listed, labels.map(|&(key, _)| key).collect::<Vec<_>>());
+    // A test beside the driver's parser checks the rows of the driver options.
+    let listed: Vec<(&str, &str)> = rows.filter(|&(_, kind)| kind != "driver option").collect();
+    let labels = KEYS.iter().filter_map(|&(key, kind)| match kind {
+        KeyKind::Container => Some((key, "container label")),
+        KeyKind::Network => Some((key, "network label")),
+        KeyKind::NetworkFlag(_) => None,
+    });
+
+    assert_eq!(listed, labels.collect::<Vec<_>>());
 }
 
 proptest::proptest! {
