@@ -236,6 +236,11 @@ fn nginx_in_front_of_other_hosts() -> Result<()> {
 }
 
 #[test]
+fn a_policy_from_audit_to_enforce() -> Result<()> {
+    follow("recipes/policy.md", |_| Ok(()))
+}
+
+#[test]
 fn postgresql_primary_and_replica() -> Result<()> {
     follow("recipes/postgresql.md", |_| Ok(()))
 }
