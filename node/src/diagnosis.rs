@@ -15,7 +15,9 @@ use pontoon_store::model::object::{Endpoint, Sandbox};
 use tokio::time::timeout;
 
 use crate::daemon::Daemon;
+use crate::docker::runs::{self, Process};
 use crate::kernel;
+use crate::kernel::user::User;
 use crate::member::Member;
 
 /// Timeout for blocking checks.
@@ -59,4 +61,22 @@ pub(crate) fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Optio
         }
     };
     Some(Running { endpoint: endpoint.clone(), sandbox })
+}
+
+/// Asks the engine for the main process of an endpoint's container. `None`: the engine does not report the container.
+pub(crate) async fn process(daemon: &Daemon, endpoint: &Endpoint) -> Option<Process> {
+    let id = observed_container_id(daemon, endpoint).or(endpoint.container_id.clone())?;
+    runs::process(daemon, &id).await
+}
+
+/// Returns the id of an endpoint's container, as this host's engine has last reported the id.
+fn observed_container_id(daemon: &Daemon, endpoint: &Endpoint) -> Option<String> {
+    let facts = daemon.try_member()?.own.services.facts();
+    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
+    Some(container.id.clone())
+}
+
+/// Returns the user whose sockets a container's probes get. A container without a known process counts as root's.
+pub(crate) fn user_of(process: Option<&Process>, sandbox: &Sandbox) -> User {
+    process.and_then(|process| User::of_process(process.pid, sandbox)).unwrap_or_default()
 }

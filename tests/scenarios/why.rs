@@ -100,7 +100,7 @@ fn type_cure(cluster: &mut Cluster, admins: &[Admin], step: &Value) -> Result<()
         match line.split(' ').next() {
             // The hosts have no systemd, and the engines' root folders lack the network's tools.
             _ if line == "systemctl restart pontoond" => cluster.daemon(host).up()?,
-            Some("nft" | "nsenter" | "iptables-legacy") => on_host(cluster, host, line)?,
+            Some("nft" | "nsenter" | "iptables-legacy" | "sysctl") => on_host(cluster, host, line)?,
             Some("ufw" | "firewall-cmd") => admins[host].run(line)?,
             _ => sh(cluster, host, line)?,
         }

@@ -14,10 +14,11 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{blocking, running};
+use super::{blocking, process, running, user_of};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::trace::{Site, Trace};
+use crate::kernel::user::User;
 use crate::kernel::{self, GuardReader, connection};
 use crate::member::Member;
 use crate::member::monitors::{probe, tunnels};
@@ -165,11 +166,17 @@ pub(crate) async fn send(daemon: &Daemon, member: &Member, question: ProbeQuesti
         return Ok(ProbeResult::default());
     }
 
-    let sandbox = match question.endpoint {
-        HOST => Sandbox::host(),
-        id => running(daemon, member, EndpointId(id)).ok_or("the container does not run")?.sandbox,
+    let (sandbox, user) = match question.endpoint {
+        HOST => (Sandbox::host(), User::default()),
+        id => {
+            let container = running(daemon, member, EndpointId(id)).ok_or("the container does not run")?;
+            let user = user_of(process(daemon, &container.endpoint).await.as_ref(), &container.sandbox);
+            (container.sandbox, user)
+        }
     };
-    let send = move || kernel::in_sandbox(&sandbox, || connection::probe(&question)).map_err(|error| error.to_string());
+
+    let send =
+        move || kernel::in_sandbox(&sandbox, || connection::probe(&question, user)).map_err(|error| error.to_string());
     blocking(send).await
 }
 

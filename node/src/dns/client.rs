@@ -91,9 +91,15 @@ impl ResolverFiles {
             if found.silent.contains(&server.to_string()) || timeout.is_zero() {
                 continue;
             }
-            let Ok(answer) = ask(server, query, timeout) else {
-                found.silent.push(server.to_string());
-                continue;
+            let answer = match ask(server, query, timeout) {
+                Ok(answer) => answer,
+                Err(error) => {
+                    found.silent.push(server.to_string());
+                    if error.kind() == io::ErrorKind::ConnectionRefused {
+                        found.refused.push(server.to_string());
+                    }
+                    continue;
+                }
             };
 
             found.server = server.to_string();

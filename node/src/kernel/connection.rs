@@ -14,6 +14,7 @@ use pontoon_store::model::port::{Port, Protocol};
 use socket2::{SockAddr, Socket, Type};
 
 use super::echo;
+use super::user::User;
 
 /// Maximum time for an answer. TCP repeats its first packet after a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1250);
@@ -51,11 +52,11 @@ pub(crate) fn source(to: IpAddr) -> io::Result<IpAddr> {
     Ok(connected((to, DISCARD_PORT).into(), ANSWER_TIMEOUT)?.local_addr()?.ip())
 }
 
-/// Sends the probes of a question.
+/// Sends the probes of a question, with sockets of `user`. The calling thread must end after its work.
 ///
 /// # Errors
 /// When the question is malformed.
-pub(crate) fn probe(question: &ProbeQuestion) -> io::Result<ProbeResult> {
+pub(crate) fn probe(question: &ProbeQuestion, user: User) -> io::Result<ProbeResult> {
     let probes = Probes {
         to: question.address.parse().map_err(io::Error::other)?,
         port: question.port.parse().ok(),
@@ -64,7 +65,8 @@ pub(crate) fn probe(question: &ProbeQuestion) -> io::Result<ProbeResult> {
     };
     // The call takes the first port of the tag, and each sample another port.
     let samples = question.samples.min(u32::from(TAG_PORTS) - 1) as u16;
-    let mut result = ProbeResult::default();
+    let is_user = user.own_new_sockets();
+    let mut result = ProbeResult { user: user.uid, sent_as_root: !is_user, ..ProbeResult::default() };
 
     let called = if question.connects { probes.call(&mut result) } else { Ok(()) };
     let sampled = if samples > 0 { probes.sample(samples, &mut result) } else { Ok(()) };

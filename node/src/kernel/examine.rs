@@ -22,7 +22,7 @@ use super::link::{self, Link, Settings};
 use super::netns::Namespace;
 use super::nft::{self, Shapes, Tables};
 use super::socket::Netlink;
-use super::{Kernel, Linux, address, dns_redirect, offloads, ports};
+use super::{Kernel, Linux, address, dns_redirect, offloads, ports, sysctl};
 
 /// MTU of the interfaces in a trial.
 const MTU: u32 = 1450;
@@ -40,7 +40,7 @@ pub fn release() -> String {
 /// When the kernel cannot be read.
 pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, KernelError> {
     let mut linux = Linux::open(names.clone())?;
-    let facts = linux.facts(vtep)?;
+    let mut facts = linux.facts(vtep)?;
     let links = link::list(&mut linux.host).map_err(KernelError::netlink("list the host's links"))?;
 
     let holders = ports::holders(port).map_err(|source| KernelError::Namespace {
@@ -55,6 +55,23 @@ pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<Host
     let vtep_index = addresses.iter().find(|seen| Some(seen.address.addr()) == vtep).map(|seen| seen.index);
     let underlay = links.iter().find(|link| Some(link.index) == vtep_index);
     let offloads = underlay.and_then(|link| Some((link.name.clone(), offloads::list(&link.name).ok()?)));
+
+    // On a host that forwards, the reconcile loop reads no single interface. A network manager can still switch one off.
+    if facts.forwarding4 {
+        let routes =
+            address::list_all_routes(&mut linux.host, None).map_err(KernelError::netlink("list the host's routes"))?;
+        let is_uplink = |link: &&Link| {
+            routes
+                .iter()
+                .any(|route| route.table.is_none() && route.destination.is_none() && route.index == Some(link.index))
+        };
+
+        for link in links.iter().filter(is_uplink).chain(underlay) {
+            if !sysctl::forwards(Family::V4, &link.name)? {
+                facts.openable.insert((Family::V4, link.name.clone()));
+            }
+        }
+    }
 
     Ok(HostLook {
         facts,

@@ -35,6 +35,7 @@ mod return_path;
 mod socket;
 mod sysctl;
 mod uapi;
+pub(crate) mod user;
 pub mod watch;
 mod wireguard;
 

@@ -40,6 +40,9 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
         sh(cluster, 0, &format!("docker exec web sh -c 'cat /tmp/{file} >/etc/{file}'"))?;
     }
 
+    a_rule_for_the_user_of_the_client_counts(cluster)?;
+    a_flushed_nat_table_is_cured_by_a_restart(cluster)?;
+
     sh(cluster, 1, "docker kill --signal STOP db")?;
     blames(cluster, 2, "web db:81", ("warning listener", "accepts no connection"))?;
     sh(cluster, 1, "docker kill --signal CONT db")?;
@@ -71,6 +74,23 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
     sh(cluster, 1, "docker rm old")?;
     warns(cluster, 2, "has failed", false)?;
     blames(cluster, 2, "web 10.9.0.99:80", ("failure name", "old on h2 had the address")).map(drop)
+}
+
+fn a_rule_for_the_user_of_the_client_counts(cluster: &mut Cluster) -> Result<()> {
+    run_on(cluster, 0, "app", "mesh", "--user 1000")?;
+    works(cluster, "mesh db:81")?;
+
+    let to_sidecar = "-t nat -A OUTPUT -p tcp -m owner ! --uid-owner 0 -j REDIRECT --to-ports 15001";
+    cluster.engine(0).netns("mesh")?.run("iptables", &Vec::from_iter(to_sidecar.split(' ')))?;
+    let step = blames(cluster, 2, "mesh db:81", ("failure probe", "a connection of user 1000 to db on h2 fails"))?;
+    ensure!(step["evidence"].to_string().contains("chain ip nat OUTPUT"), "{step}");
+    Ok(())
+}
+
+/// Needs the container `mesh`.
+fn a_flushed_nat_table_is_cured_by_a_restart(cluster: &mut Cluster) -> Result<()> {
+    cluster.engine(0).netns("mesh")?.run("nft", &["delete table ip nat"])?;
+    is_cured(cluster, "mesh db:81", ("failure name", "nothing in mesh on h1 receives the queries"))
 }
 
 /// Needs `web` on h1, and `db` on h2 with port 80.
@@ -142,6 +162,13 @@ fn the_way_in(cluster: &mut Cluster) -> Result<()> {
     sh(cluster, 0, &format!("iptables -I DOCKER-USER -i {LAN_INTERFACE} -m conntrack --ctorigdstport 443 -j DROP"))?;
     doctor_finds(cluster, 0, &["443 does not answer node h2", "pontoon why outside"])?;
     is_cured(cluster, ("failure probe", "chain ip filter DOCKER-USER of host h1"))?;
+
+    sysctl(&entry, &format!("net.ipv4.conf.{LAN_INTERFACE}.forwarding=0"))?;
+    let is_off = format!("forwarding is off on {LAN_INTERFACE}");
+    doctor_finds(cluster, 0, &[&is_off])?;
+    let step = blames(cluster, 0, "outside h1:443", ("failure probe", &is_off))?;
+    type_cure(cluster, &[], &step)?;
+    cluster.cli(1).run("why outside h1:443")?;
 
     sh(cluster, 0, "iptables -t nat -I DOCKER -p tcp --dport 445 -j DNAT --to-destination 172.17.0.77:80")?;
     let step = blames(cluster, 0, "outside h1:445", ("failure probe", "drops the probes"))?;

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
-use crate::dataplane::guard::{Set, guard};
+use crate::guard::{Set, guard};
 use crate::dataplane::probe;
 
 fn want_on(facts: &HostFacts) -> Desired {

@@ -373,7 +373,7 @@ fn the_clients_own_files_decide_its_lookup() {
         from_hosts: server == "hosts",
         server: server.into(),
         silent: silent.iter().map(ToString::to_string).collect(),
-        unread: String::new(),
+        ..Resolution::default()
     };
     let usual = found(&["10.0.1.6"], "127.0.0.11", &[]);
 
@@ -388,6 +388,11 @@ fn the_clients_own_files_decide_its_lookup() {
         (found(&[], "", &["192.0.2.1"]), Level::Failure, "has the name server 192.0.2.1"),
         (found(&["10.0.1.6"], "127.0.0.11", &["192.0.2.1"]), Level::Warning, "waits for the silent name server"),
         (found(&[], "", &["127.0.0.11"]), Level::Failure, "127.0.0.11 of web on node1 does not answer"),
+        (
+            Resolution { refused: vec!["127.0.0.11".into()], ..found(&[], "", &["127.0.0.11"]) },
+            Level::Failure,
+            "nothing in web on node1 receives",
+        ),
     ] {
         let mut connection = Connection::working();
         connection.client().resolution = Some(resolution);

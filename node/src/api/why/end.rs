@@ -18,11 +18,11 @@ use pontoon_store::model::state::State;
 use tokio::time::{sleep, timeout};
 
 use crate::daemon::Daemon;
-use crate::diagnosis::{Running, advice, blocking, running};
+use crate::diagnosis::{Running, advice, blocking, process, running, user_of};
 use crate::dns::client::ResolverFiles;
-use crate::docker::runs;
 use crate::error::DaemonError;
 use crate::kernel::container_files::ContainerRoot;
+use crate::kernel::user::User;
 use crate::kernel::{self, connection};
 use crate::member::Member;
 use crate::reconcile::PassReport;
@@ -62,21 +62,25 @@ pub(in crate::api) async fn facts(
     let names = daemon.config.names();
     // The client has addresses to probe. Only the server has a queue.
     let server_port = if question.probed.is_empty() { question.port.parse().ok() } else { None };
-    let (process, unaccepted, inside, path) = tokio::join!(
-        process_facts(daemon, &endpoint, sandbox.clone(), question.name.clone()),
+    let process = process(daemon, &endpoint).await;
+    let pid = process.as_ref().map(|process| process.pid);
+    let user = user_of(process.as_ref(), &sandbox);
+
+    let (resolution, unaccepted, inside, path) = tokio::join!(
+        resolution(pid, user, sandbox.clone(), question.name.clone()),
         unaccepted(sandbox.clone(), server_port),
         blocking(move || {
-            kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox)).map_err(|error| error.to_string())
+            kernel::in_sandbox(&sandbox, || in_container(&question, &sandbox, user)).map_err(|error| error.to_string())
         }),
         blocking(move || Ok(path_plan.and_then(|plan| plan.test(&names)))),
     );
 
     Ok(v1::EndFacts {
         runs: true,
-        paused: process.run.as_ref().is_some_and(|run| run.status == "paused"),
+        paused: process.as_ref().is_some_and(|process| process.run.status == "paused"),
         unaccepted: unaccepted.unwrap_or_default(),
-        run: process.run,
-        resolution: process.resolution,
+        run: process.map(|process| process.run),
+        resolution,
         knows_peer,
         repairs: report.steps as u32,
         failure: problem.or(inside.as_ref().err().cloned()).unwrap_or_default(),
@@ -104,47 +108,30 @@ fn kernel_problem(
         .or(refusal.map(|refusal| refusal.message))
 }
 
-/// Facts about a container that need the engine.
-struct ProcessFacts {
-    /// Latest run of the container. `None`: the engine does not report the container.
-    run: Option<v1::ContainerRun>,
-    /// Result of the lookup. `None`: the question has no name.
-    resolution: Option<v1::Resolution>,
-}
-
-/// Inspects the container, and looks a name up with the container's own files. An empty name needs no lookup.
-async fn process_facts(daemon: &Daemon, endpoint: &Endpoint, sandbox: Sandbox, name: String) -> ProcessFacts {
-    let process = match observed_container_id(daemon, endpoint).or(endpoint.container_id.clone()) {
-        Some(id) => runs::process(daemon, &id).await,
-        None => None,
-    };
-
-    let mut resolution = None;
-    if !name.is_empty() {
-        let pid = process.as_ref().map(|process| process.pid);
-        let result = blocking(move || resolve(pid, &sandbox, &name)).await;
-        resolution = Some(result.unwrap_or_else(|unread| v1::Resolution { unread, ..Default::default() }));
+/// Looks a name up with the container's own files. An empty name needs no lookup.
+async fn resolution(pid: Option<u32>, user: User, sandbox: Sandbox, name: String) -> Option<v1::Resolution> {
+    if name.is_empty() {
+        return None;
     }
 
-    ProcessFacts { run: process.map(|process| process.run), resolution }
-}
-
-/// Returns the id of an endpoint's container, as this host's engine has last reported the id.
-fn observed_container_id(daemon: &Daemon, endpoint: &Endpoint) -> Option<String> {
-    let facts = daemon.try_member()?.own.services.facts();
-    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
-    Some(container.id.clone())
+    let result = blocking(move || resolve(pid, user, &sandbox, &name)).await;
+    Some(result.unwrap_or_else(|unread| v1::Resolution { unread, ..Default::default() }))
 }
 
 /// Looks a name up in a container. If the container's files are unreadable, uses the usual settings and reports the
 /// reason.
-fn resolve(pid: Option<u32>, sandbox: &Sandbox, name: &str) -> Result<v1::Resolution, String> {
+fn resolve(pid: Option<u32>, user: User, sandbox: &Sandbox, name: &str) -> Result<v1::Resolution, String> {
     let pid = pid.ok_or_else(|| io::Error::other("the engine does not answer"));
     let files = pid.and_then(|pid| ResolverFiles::read(&ContainerRoot::open(pid, sandbox)?));
     let unread = files.as_ref().err().map(ToString::to_string).unwrap_or_default();
     let files = files.unwrap_or_else(|_| ResolverFiles::usual());
 
-    let found = kernel::in_sandbox(sandbox, || Ok(files.resolve(name))).map_err(|error| error.to_string())?;
+    let lookup = || {
+        // The step of the probes reports a daemon that cannot act as the user.
+        user.own_new_sockets();
+        Ok(files.resolve(name))
+    };
+    let found = kernel::in_sandbox(sandbox, lookup).map_err(|error| error.to_string())?;
     Ok(v1::Resolution { unread, ..found })
 }
 
@@ -172,7 +159,7 @@ async fn unaccepted(sandbox: Sandbox, port: Option<Port>) -> Option<u32> {
 }
 
 /// Reads the route and the listeners, and sends the probes. Must run in the container's namespace.
-fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox) -> io::Result<v1::EndFacts> {
+fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox, user: User) -> io::Result<v1::EndFacts> {
     let peer: IpAddr = question.peer_address.parse().map_err(io::Error::other)?;
     let mut facts = v1::EndFacts {
         source: connection::source(peer).map(|source| source.to_string()).unwrap_or_default(),
@@ -189,14 +176,15 @@ fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox) -> io::Result<v1:
             break;
         }
 
-        facts.probes.push(connection::probe(&v1::ProbeQuestion {
+        let probe = v1::ProbeQuestion {
             address: address.clone(),
             port: question.port.clone(),
             connects: true,
             samples: if nth == 0 { question.samples } else { 0 },
             excused: question.excused,
             ..Default::default()
-        })?);
+        };
+        facts.probes.push(connection::probe(&probe, user)?);
     }
     Ok(facts)
 }

@@ -3,17 +3,19 @@
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io;
+use std::net::{Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::if_indextoname;
 use nix::sys::socket::{setsockopt, sockopt};
-use pontoon_proto::v1::{NamespaceTrace, RuleDrop, TraceRequest};
+use pontoon_proto::v1::{NamespaceTrace, RuleDrop, Sighting, TraceRequest};
 use pontoon_proto::{ShellCommand, one_line};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Filters, HostFirewall};
 use pontoon_rules::diagnosis::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript};
+use pontoon_store::model::object::Family;
 use pontoon_store::model::object::Sandbox;
 use tracing::{debug, warn};
 
@@ -22,6 +24,7 @@ use super::socket::{Answer, Netfilter};
 use super::{failed, program};
 use crate::kernel::KernelError;
 use crate::kernel::netns::{self, DIRECTORY};
+use crate::kernel::sysctl;
 use crate::kernel::uapi::{
     NFNLGRP_NFTRACE, NFTA_TRACE_CHAIN, NFTA_TRACE_ID, NFTA_TRACE_IIF, NFTA_TRACE_NETWORK_HEADER, NFTA_TRACE_OIF,
     NFTA_TRACE_POLICY, NFTA_TRACE_RULE_HANDLE, NFTA_TRACE_TABLE, NFTA_TRACE_TRANSPORT_HEADER, NFTA_TRACE_VERDICT,
@@ -80,6 +83,16 @@ fn prefix(names: &KernelNames) -> String {
 /// Deletes the tables whose names have this prefix.
 fn delete(namespace: &File, prefix: &str) -> io::Result<()> {
     netns::socket_in(namespace, Netfilter::open)?.delete_tables(prefix)
+}
+
+/// Returns whether the kernel forwards no packet that arrives as those of a sighting do. Runs in the namespace.
+fn is_forwarding_off(sighting: &Sighting) -> bool {
+    // Only IPv4 decides by the incoming interface alone.
+    let Ok(destination) = sighting.destination.parse::<Ipv4Addr>() else { return false };
+    // A packet for an own address needs no forwarding.
+    let is_own = UdpSocket::bind((destination, 0)).is_ok();
+
+    !is_own && !sighting.incoming.is_empty() && matches!(sysctl::forwards(Family::V4, &sighting.incoming), Ok(false))
 }
 
 /// A running trace. Its tables go with this value.
@@ -148,7 +161,12 @@ impl Trace {
                 }
                 _ => String::new(),
             };
-            NamespaceTrace { endpoint: 0, sightings: log.sightings(), drops, translator }
+
+            let mut sightings = log.sightings();
+            for sighting in &mut sightings {
+                sighting.forwarding_off = is_forwarding_off(sighting);
+            }
+            NamespaceTrace { endpoint: 0, sightings, drops, translator }
         })
     }
 

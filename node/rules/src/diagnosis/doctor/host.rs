@@ -10,7 +10,7 @@ use pontoon_proto::ShellCommand;
 use super::cluster::{ClusterView, Greeting};
 use super::firewall::{forward_with_iptables, open_forwarding};
 use super::{Check, Finding, Offload, Severity};
-use crate::dataplane::egress::{DOCKER_GATEWAY, lacking_ipv6};
+use crate::dataplane::egress::{DOCKER_GATEWAY, enable_forwarding, lacking_ipv6};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
 
 /// Cure for a Docker host that does not forward IPv4.
@@ -266,6 +266,8 @@ pub fn forwarding(host: &HostLook, gateway: &str, docker: bool, view: Option<&Cl
         found.push(Finding::warning(Check::Forwarding, evidence, ENABLE_FORWARDING));
     }
 
+    found.extend(unforwarded(facts));
+
     if facts.gateway_taken {
         let evidence = format!(
             "interface {gateway} exists, but does not belong to Pontoon: containers attached with pontoon attach \
@@ -300,6 +302,18 @@ pub fn forwarding(host: &HostLook, gateway: &str, docker: bool, view: Option<&Cl
         found.push(Finding::ok(Check::Forwarding, describe_forwarding(facts, docker)));
     }
     found
+}
+
+/// Warns of each interface that forwards no IPv4 although the host does. The daemon leaves such a host's settings alone.
+fn unforwarded(facts: &HostFacts) -> impl Iterator<Item = Finding> {
+    let closed = facts.openable.iter().filter(|(family, _)| *family == Family::V4 && facts.forwarding4);
+
+    closed.map(|(_, interface)| {
+        let evidence = format!(
+            "net.ipv4.ip_forward is 1, but forwarding is off on {interface}: containers get no packet from outside through this interface"
+        );
+        Finding::warning(Check::Forwarding, evidence, enable_forwarding(interface).to_string()).about(interface)
+    })
 }
 
 /// Warns of each chain that drops a bridge's packets of this family.

@@ -189,6 +189,8 @@ impl TraceLog {
             source: count.latest.source.ip().to_string(),
             destination: count.latest.destination.ip().to_string(),
             interface: count.latest.outgoing.clone(),
+            incoming: count.latest.incoming.clone(),
+            forwarding_off: false,
         };
         self.counts.iter().map(sighting).collect()
     }

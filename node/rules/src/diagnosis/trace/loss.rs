@@ -7,6 +7,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 
 use super::{Hook, Stage, Station, TracePlan};
+use crate::dataplane::egress::enable_forwarding;
 
 /// Results of a trace, for each node that has answered.
 pub type Traces = BTreeMap<NodeId, Vec<NamespaceTrace>>;
@@ -226,12 +227,21 @@ fn by_counts(plan: &TracePlan, points: &[Point<'_>]) -> Option<Loss> {
     let gap = Gap { seen: last.seen?, from: last.stage, to: next.stage, first: points.first()?.seen? };
     let some = if next.packets > 0 { "some of " } else { "" };
     let Explanation { fate, guess } = gap.explain();
+    let evidence = format!("{some}{} {fate}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator));
 
-    Some(Loss {
-        evidence: format!("{some}{} {fate}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator)),
-        cure: format!("a guess, because no rule of nftables drops them: {guess}"),
-        command: None,
-    })
+    let Seen { station, hook, has_passed, sighting, .. } = gap.seen;
+    if hook == Hook::Prerouting && has_passed && sighting.forwarding_off && station.container.is_none() {
+        return Some(Loss {
+            evidence: format!("{evidence}: forwarding is off on {}", sighting.incoming),
+            cure: "switch forwarding on, also in the settings of the program that manages the interface".to_owned(),
+            command: Some(CureCommand {
+                node_name: station.node_name.clone(),
+                line: enable_forwarding(&sighting.incoming).to_string(),
+            }),
+        });
+    }
+
+    Some(Loss { evidence, cure: format!("a guess, because no rule of nftables drops them: {guess}"), command: None })
 }
 
 /// The last sighting of lost probes, and the stage that lacks them.

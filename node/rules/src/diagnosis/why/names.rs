@@ -4,6 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
+use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ProbeResult, Resolution, StepKind};
 
 use super::probes::{self, Probing};
@@ -104,6 +105,21 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
 
     let probe = probes::to(silent, Some(DNS_PORT), false);
     let probing = Probing { client: client.station(), probe, stages: Vec::new(), server: silent.to_string() };
-    let evidence = format!("the name server {silent} of {client} does not answer for {name}");
-    failure(evidence, &cure).followed_by(probing.trace(&ProbeResult::default()))
+    let step = if silent == RESOLVER && found.refused.contains(&silent.to_string()) {
+        without_resolver(client)
+    } else {
+        failure(format!("the name server {silent} of {client} does not answer for {name}"), &cure)
+    };
+    step.followed_by(probing.trace(&ProbeResult::default()))
+}
+
+/// Returns the step for a container in which nothing receives the queries for Docker's resolver. The resolver listens
+/// on a random port, and Docker writes the NAT rules for port 53 only when the container starts.
+fn without_resolver(client: &End) -> WalkStep {
+    let evidence = format!("nothing in {client} receives the queries to Docker's resolver {RESOLVER}");
+    let cure = "a guess, if Docker runs: a firewall in the container has flushed Docker's NAT rules; let the firewall keep \
+                the chains DOCKER_OUTPUT and DOCKER_POSTROUTING, and restart the container";
+
+    let restart = ShellCommand::new("docker restart").arg(&client.endpoint.name);
+    failure(evidence, cure).run(&client.node, restart.to_string())
 }

@@ -62,6 +62,11 @@ impl Probing {
             Some(Protocol::Udp) => "an empty datagram",
             None => "a ping",
         };
+        let probe = if result.user == 0 || result.sent_as_root {
+            probe.to_owned()
+        } else {
+            format!("{probe} of user {}", result.user)
+        };
 
         let failure = |evidence: String| WalkStep::failure(StepKind::Probe, evidence, format!("a guess: {guess}"));
         let fails = |how: &str| failure(format!("{probe} to {} fails: {how}", self.server));
@@ -74,6 +79,11 @@ impl Probing {
                 failure(evidence).tolerated(percent < FATAL_LOSS)
             }
             Some(_) if result.stalls => fails("it opens, but its next packet gets no answer"),
+            Some(_) if result.sent_as_root => {
+                let reason = "pontoond lacks CAP_SETUID or CAP_SETGID";
+                let evidence = format!("{probe} of root works, but none of user {} was tried: {reason}", result.user);
+                return WalkStep::untested(StepKind::Probe, evidence);
+            }
             Some(micros) => {
                 let loss = if sent > 0 { format!(", and 0 of {sent} probes are lost") } else { String::new() };
                 return WalkStep::ok(StepKind::Probe, format!("{probe} takes {:.2} ms{loss}", micros as f64 / 1000.0));

@@ -24,6 +24,7 @@ fn traces(sides: usize, left: u32) -> Traces {
                 source: "A".into(),
                 destination: "B".into(),
                 interface: "I".into(),
+                ..Sighting::default()
             };
             all[place].sightings.extend((sighting.entered > 0).then_some(sighting));
         }
