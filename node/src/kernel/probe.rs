@@ -220,7 +220,8 @@ fn ask(bridge: &ProbeSocket, to: &BTreeSet<ProbeRequest>) -> io::Result<BTreeMap
         let end = start + TRY_TIMEOUT;
         while answered.len() < to.len() {
             let left = end.saturating_duration_since(Instant::now());
-            if left.is_zero() {
+            // The socket counts in microseconds, and a timeout of zero would wait forever.
+            if left.as_micros() == 0 {
                 break;
             }
 
