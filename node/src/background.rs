@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::features::switching::may_have_missed_a_switch;
 use pontoon_store::Store;
@@ -64,7 +64,7 @@ impl StateSource for Source {
         self.store.unaffected_until(self.node, index)
     }
 
-    fn service_facts(&self) -> Arc<ServiceFacts> {
+    fn service_facts(&self) -> Arc<ContainerFacts> {
         self.own.services.facts()
     }
 
@@ -132,7 +132,7 @@ fn spawn_for_host(
 
     let foreign = ForeignSubnets::of(daemon);
     let reporter = member.clone();
-    let reports = report::Reports {
+    let reports = report::HostReporter {
         member: member.clone(),
         passes: member.reconciler.status(),
         engine: move |facts: &mut HostFacts| foreign.describe(&reporter, facts),

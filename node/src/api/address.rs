@@ -6,7 +6,7 @@ use std::sync::Arc;
 use pontoon_proto::v1::address_service_server::AddressService;
 use pontoon_proto::{ShellCommand, shell_word, v1, value};
 use pontoon_rules::containers::candidates::Candidates;
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::containers::labels::keys::MOVABLE_LABEL;
 use pontoon_rules::features::movable::{RIVALS_CURE, declarations, selected};
 use pontoon_rules::features::multicast::hosts;
@@ -44,14 +44,14 @@ impl AddressService for Addresses {
         let outcome = member.propose_reserving(deadline, command, origin(&request).as_ref()).await?;
         let Outcome::MovableAddress(movable) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
 
-        let nodes = hosts(&member.read_services(None).await.look(&member), movable.network);
+        let nodes = hosts(&member.read_services(None).await.state(&member), movable.network);
         let needs_labels = movable.selector.keys().count() > 0;
         let host_warnings = settle(&self.0, &member, &nodes, needs_labels).await;
 
         // Read again: the hosts may have reported labels meanwhile.
         let basis = member.read_services(None).await;
         let facts = member.own.services.facts();
-        let view = view(&basis.look(&member), &facts, &movable, &[]);
+        let view = view(&basis.state(&member), &facts, &movable, &[]);
         let warnings = problem(&movable, &view).into_iter().chain(host_warnings).collect();
         Ok(Response::new(v1::AddressResponse { address: Some(view), warnings }))
     }
@@ -64,13 +64,13 @@ impl AddressService for Addresses {
         let v1::ListAddressesRequest { network, read } = request.into_inner();
 
         let basis = member.read_services(read).await;
-        let movables: Vec<MovableAddress> = match &*basis.look(&member) {
+        let movables: Vec<MovableAddress> = match &*basis.state(&member) {
             state if network.is_empty() => state.movables.values().cloned().collect(),
             state => state.movables_of(find_network(state, &network)?.id).cloned().collect(),
         };
         let (addresses, mut warnings) = self.with_holders(&member, &basis, &movables).await;
 
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         warnings.extend(movables.iter().zip(&addresses).filter_map(|(movable, view)| problem(movable, view)));
         warnings.extend(label_warnings(&state));
         Ok(Response::new(v1::ListAddressesResponse { addresses, freshness: Some(basis.of(&state)), warnings }))
@@ -81,8 +81,8 @@ impl AddressService for Addresses {
         member.refresh().await?;
 
         let basis = member.read_services(None).await;
-        let movable = find(&basis.look(&member), &request.get_ref().address)?.clone();
-        check_undeclared(&basis.look(&member), &movable)?;
+        let movable = find(&basis.state(&member), &request.get_ref().address)?.clone();
+        check_undeclared(&basis.state(&member), &movable)?;
 
         let (mut views, warnings) = self.with_holders(&member, &basis, std::slice::from_ref(&movable)).await;
         let holder = views.iter().flat_map(|view| &view.holders).next();
@@ -111,7 +111,7 @@ impl Addresses {
         let Holders { holders, warnings } = ask_holders(&self.0, member, basis, movables).await;
 
         let facts = member.own.services.facts();
-        let state = basis.look(member);
+        let state = basis.state(member);
         let views = movables.iter().map(|movable| view(&state, &facts, movable, &holders)).collect();
         (views, warnings)
     }
@@ -132,7 +132,7 @@ pub(super) async fn ask_holders(
     basis: &ReadBasis,
     movables: &[MovableAddress],
 ) -> Holders {
-    let nodes = movables.iter().flat_map(|movable| hosts(&basis.look(member), movable.network)).collect();
+    let nodes = movables.iter().flat_map(|movable| hosts(&basis.state(member), movable.network)).collect();
     let request = v1::InquireRequest { holders: true, ..Default::default() };
     let answers = ask(daemon, member, &nodes, request, "a holder may be missing").await;
 
@@ -157,7 +157,7 @@ fn create_command(state: &State, request: &v1::CreateAddressRequest) -> Result<C
 /// Converts a movable address to an API message, with the selected containers and the holders among these containers.
 fn view(
     state: &State,
-    facts: &ServiceFacts,
+    facts: &ContainerFacts,
     movable: &MovableAddress,
     holders: &[v1::MovableHolder],
 ) -> v1::AddressView {
@@ -211,7 +211,7 @@ fn label_warnings(state: &State) -> Vec<String> {
 
 /// Refuses the removal of an address that a label would create again.
 fn check_undeclared(state: &State, movable: &MovableAddress) -> Result<(), DaemonError> {
-    let no_facts = ServiceFacts::default();
+    let no_facts = ContainerFacts::default();
     let containers = selected(&Candidates::of(state, movable.network, &no_facts, &BTreeSet::new()), movable);
 
     if movable.declared

@@ -70,7 +70,7 @@ pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
     let stale = !member.store().observes() || member.store().live_leader().is_none();
     let basis = member.read(Some(v1::ReadOptions { stale }), ReadExtent::Everything).await;
     let nodes: BTreeSet<_> = basis
-        .look(member)
+        .state(member)
         .endpoints
         .values()
         .filter(|endpoint| endpoint.is_up())
@@ -87,7 +87,7 @@ pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
     let holders = answers.given.iter().flat_map(|answer| answer.holders.clone()).collect();
     let samples: Vec<_> = answers.given.into_iter().filter_map(|answer| answer.connections).collect();
     let facts = member.own.services.facts();
-    let connections = join(&basis.look(member), &facts, &samples);
+    let connections = join(&basis.state(member), &facts, &samples);
     Survey { listed: v1::ListConnectionsResponse { connections, warnings }, holders }
 }
 

@@ -10,10 +10,10 @@ use futures::future::OptionFuture;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::dataplane::fast_path::data_paths;
-use pontoon_rules::dataplane::wireguard::TunnelLook;
+use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
-    self, Check, ClusterView, EngineLook, EngineSettings, FeatureTest, Finding, Greeting, HostLook, PathSizes,
-    PluginLook, peer_port, vxlan_port,
+    self, Check, ClusterView, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting, HostSurvey, PathSizes,
+    PluginSurvey, peer_port, vxlan_port,
 };
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
@@ -26,7 +26,7 @@ use super::{LOG_HINT, firewall, warnings};
 use crate::daemon::Daemon;
 use crate::diagnosis::{advice, blocking, locate};
 use crate::member::Member;
-use crate::member::cluster_view::with_place;
+use crate::member::cluster_view::with_cluster_view;
 use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
 use crate::{docker, host, kernel};
 
@@ -54,7 +54,7 @@ const ENGINE_TASK: &str = "docker";
 
 /// Results of all checks.
 struct CheckResults {
-    host: Result<HostLook, String>,
+    host: Result<HostSurvey, String>,
     /// Tests of the kernel's features.
     features: Result<Vec<FeatureTest>, String>,
     /// `None`: the daemon runs without Docker.
@@ -66,7 +66,7 @@ struct CheckResults {
     probes: Result<BTreeSet<NodeId>, String>,
     /// True if the kernel has WireGuard.
     wireguard: bool,
-    tunnels: Result<TunnelLook, String>,
+    tunnels: Result<TunnelTest, String>,
     /// Answers of the leader.
     answers: Answers,
 }
@@ -74,9 +74,9 @@ struct CheckResults {
 /// Results of the checks of Docker.
 struct DockerResults {
     /// Answer at the engine's socket.
-    engine: EngineLook,
+    engine: EngineSurvey,
     /// Answer at the plugin socket.
-    plugin: PluginLook,
+    plugin: PluginSurvey,
 }
 
 /// Results of the test of packet sizes.
@@ -88,7 +88,7 @@ struct PathResults {
 }
 
 impl CheckResults {
-    fn engine(&self) -> Option<&EngineLook> {
+    fn engine(&self) -> Option<&EngineSurvey> {
         self.docker.as_ref().map(|docker| &docker.engine)
     }
 
@@ -113,8 +113,9 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
         locate::broken_paths(daemon, &member, &(&silent & &greeted)).await;
     }
 
-    let (mut found, task_findings) =
-        with_place(&member, |view| (interpret(daemon, Some(view), &results), of_tasks(daemon, Some(view), &results)));
+    let (mut found, task_findings) = with_cluster_view(&member, |view| {
+        (interpret(daemon, Some(view), &results), of_tasks(daemon, Some(view), &results))
+    });
     for finding in &mut found {
         member.monitors.losses.explain(finding);
     }
@@ -175,12 +176,12 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     let docker = async {
         let config = daemon.config.docker.as_ref()?;
         let (engine, plugin) =
-            tokio::join!(docker::look_at_engine(&config.socket), docker::look_at_plugin(&config.plugin));
+            tokio::join!(docker::survey_engine(&config.socket), docker::survey_plugin(&config.plugin));
         Some(DockerResults { engine, plugin })
     };
     let settings = async {
         let Some(config) = &daemon.config.docker else { return EngineSettings::default() };
-        docker::look_at_settings(&config.socket).await
+        docker::read_settings(&config.socket).await
     };
 
     let answers = async {
@@ -194,7 +195,7 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         round.map(|round| round.answered).map_err(|error| error.to_string())
     };
     let tunnels = async {
-        let Some(member) = member else { return Ok(TunnelLook::default()) };
+        let Some(member) = member else { return Ok(TunnelTest::default()) };
         tunnels::test(member, &daemon.config.names()).await.map_err(|error| error.to_string())
     };
 
@@ -274,7 +275,7 @@ async fn test_paths(member: Option<&Member>, vtep: Option<IpAddr>) -> PathResult
     };
 
     let mtu = member.reconciler.status().borrow().facts.underlay_mtu;
-    let sent = with_place(member, |view| doctor::path_sizes(view, mtu));
+    let sent = with_cluster_view(member, |view| doctor::path_sizes(view, mtu));
 
     let sizes = sent.clone();
     let answered = blocking(move || kernel::answered(vtep, &sizes).map_err(|error| error.to_string())).await;
@@ -395,14 +396,14 @@ fn of_peer_port(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &Check
     peer_port(daemon.config.listen, view, greeting)
 }
 
-fn of_host(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults, host: &HostLook) -> Vec<Finding> {
+fn of_host(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults, host: &HostSurvey) -> Vec<Finding> {
     let cluster = view.and_then(|view| view.state.cluster.as_ref());
     let port = cluster.map_or(daemon.config.vxlan_port, |cluster| cluster.vxlan_port);
     let underlay = cluster.map_or(Family::V4, |cluster| cluster.underlay);
     let mut found = vxlan_port(port, underlay, view.map(|view| view.state), &host.holders, &host.devices);
 
     // A problem of Docker's gateway or rules replaces the general findings about forwarding.
-    let engine_runs = matches!(results.engine(), Some(EngineLook::Answers { .. }));
+    let engine_runs = matches!(results.engine(), Some(EngineSurvey::Answers { .. }));
     let gateway_problem = results.engine().and_then(|engine| doctor::docker_gateway(engine, host.facts.forwarding4));
     match gateway_problem.or_else(|| doctor::docker_rules(host).filter(|_| engine_runs)) {
         Some(problem) => found.push(problem),

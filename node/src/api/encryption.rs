@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::dataplane::wireguard::{self, TunnelLook};
+use pontoon_rules::dataplane::wireguard::{self, TunnelTest};
 use pontoon_rules::diagnosis::doctor::{self, Finding, Severity};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
@@ -104,7 +104,7 @@ async fn wait_for_switch(member: &Member, network: Option<NetworkId>) -> Result<
 }
 
 /// Describes the tunnels of node `me`.
-pub(super) fn tunnels(state: &State, me: NodeId, observed: &TunnelLook) -> Vec<v1::TunnelStatus> {
+pub(super) fn tunnels(state: &State, me: NodeId, observed: &TunnelTest) -> Vec<v1::TunnelStatus> {
     let Some(cluster) = &state.cluster else { return Vec::new() };
 
     let mut statuses = Vec::new();

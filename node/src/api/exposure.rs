@@ -43,7 +43,7 @@ impl ExposureService for Exposures {
     ) -> Result<Response<v1::ListExposuresResponse>, Status> {
         let member = self.0.member()?;
         let basis = member.read_services(request.into_inner().read).await;
-        let state = basis.look(&member);
+        let state = basis.state(&member);
 
         let exposures = state.host_links.values().filter_map(|link| view(&state, link)).collect();
         Ok(Response::new(v1::ListExposuresResponse { exposures, freshness: Some(basis.of(&state)) }))

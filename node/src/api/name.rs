@@ -33,7 +33,7 @@ impl NameService for NameQueries {
         let services = member.own.services.facts();
 
         self.0.names.with_facts(&member, |facts, ended| {
-            let state = basis.look(&member);
+            let state = basis.state(&member);
             let network = objects::find_network(&state, &network)?;
             let directory = Directory::of_network(&state, network, ended).with(facts).with_services(&services);
 

@@ -81,7 +81,7 @@ impl NetworkService for Networks {
     ) -> Result<Response<v1::ListNetworksResponse>, Status> {
         let member = self.0.member()?;
         let (basis, counts) = member.read_counts(request.into_inner().read).await;
-        let state = basis.look(&member);
+        let state = basis.state(&member);
 
         let networks = state.networks.values().filter(|network| !is_placeholder(&state, network)).map(|network| {
             let view = objects::network(&state, network);
@@ -97,7 +97,7 @@ impl NetworkService for Networks {
         let request = request.into_inner();
         let member = self.0.member()?;
         let basis = member.read(request.read, ReadExtent::Network(&request.network)).await;
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let network = objects::find_network(&state, &request.network)?;
 
         let endpoints = objects::endpoints(&state, state.containers_of_network(network.id));
@@ -170,7 +170,7 @@ impl NetworkService for Networks {
 
         // Without a majority, the log may lack the changes of this host's containers.
         let local_state = basis.is_unanswered().then(|| self.0.names.own_state(&member));
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let leases = select_leases(local_state.as_ref().unwrap_or(&state), &request)?;
         let leases = objects::leases_with_dead_hosts(&member, leases);
         Ok(Response::new(v1::ListLeasesResponse { leases, freshness: Some(basis.of(&state)) }))
@@ -188,7 +188,7 @@ impl NetworkService for Networks {
         let network = network_with(&member.store().state(), address).map(|network| network.name.clone());
         let basis = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
 
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let lease = find_lease(&state, address)?;
         Ok(Response::new(v1::InspectLeaseResponse {
             lease: objects::leases_with_dead_hosts(&member, vec![objects::lease(&state, lease)]).pop(),

@@ -53,13 +53,13 @@ impl NodeService for Nodes {
         let observed = tested.unwrap_or_else(|_| member.monitors.tunnels.latest());
 
         // `with_reach` locks the state itself, so no guard may live until that call.
-        let node = objects::find_node(&basis.look(&member), &request.node)?.clone();
-        let has_read = basis.of(&basis.look(&member)).linearizable;
+        let node = objects::find_node(&basis.state(&member), &request.node)?.clone();
+        let has_read = basis.of(&basis.state(&member)).linearizable;
         let contact = member.heard_leader(has_read);
         let described =
             member.with_reach(&contact, |reach, status| members::describe(&member, reach, status, [&node]).pop());
 
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let endpoints = objects::endpoints(&state, state.containers_of_node(node.id));
         let endpoints = objects::with_dead_hosts(&member, endpoints);
 

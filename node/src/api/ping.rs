@@ -5,7 +5,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::diagnosis::doctor::{PathSizes, path_sizes};
-use pontoon_rules::diagnosis::ping::{Sender, Target, TunnelWay, find_with, tunnel_to};
+use pontoon_rules::diagnosis::ping::{Sender, Target, TunnelPath, find_with, tunnel_to};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::state::State;
@@ -15,7 +15,7 @@ use crate::daemon::Daemon;
 use crate::diagnosis::blocking;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::cluster_view::with_place;
+use crate::member::cluster_view::with_cluster_view;
 use crate::member::monitors::{hosts, probe};
 use crate::member::read::ReadExtent;
 use crate::member::{Member, objects};
@@ -30,7 +30,7 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
     // The local state is enough, except on an observer.
     let basis = member.read(Some(v1::ReadOptions { stale: !member.store().observes() }), ReadExtent::Endpoints).await;
     let PingPlan { mut response, node, sender, tunnel } = daemon.names.with_facts(&member, |facts, ended| {
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let network = match request.network.as_str() {
             "" => None,
             name => Some(objects::find_network(&state, name)?),
@@ -67,7 +67,7 @@ struct PingPlan {
     /// Container of this node that can send to the target.
     sender: Option<Sender>,
     /// Tunnel to the target. `None`: the path is not encrypted.
-    tunnel: Option<TunnelWay>,
+    tunnel: Option<TunnelPath>,
 }
 
 impl PingPlan {
@@ -145,7 +145,7 @@ async fn from_node(
     daemon: &Daemon,
     member: &Member,
     node: &Node,
-    tunnel: Option<TunnelWay>,
+    tunnel: Option<TunnelPath>,
     response: &mut v1::PingResponse,
 ) -> Result<(), DaemonError> {
     let (own_address, has_vxlan) = {
@@ -155,7 +155,7 @@ async fn from_node(
         (own.data_addr, !only_votes && pontoon_rules::dataplane::probe::vni(&state, member.node()).is_some())
     };
 
-    let times = if let Some(TunnelWay { from, to, .. }) = tunnel {
+    let times = if let Some(TunnelPath { from, to, .. }) = tunnel {
         let names = daemon.config.names();
         let test = move || kernel::in_overlay(&names, || kernel::round_trips(from, to, PACKETS));
         blocking(move || test().map_err(|error| error.to_string())).await.map_err(|why| cannot_send(&why))?
@@ -171,7 +171,7 @@ async fn from_node(
     response.round_trips_us = times.into_iter().map(micros).collect();
 
     let mtu = member.reconciler.status().borrow().facts.underlay_mtu;
-    let mut sizes = with_place(member, |place| path_sizes(place, mtu));
+    let mut sizes = with_cluster_view(member, |place| path_sizes(place, mtu));
     sizes.retain(|address, _| *address == node.data_addr);
     response.full = largest(&sizes);
 

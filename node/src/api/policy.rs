@@ -106,7 +106,7 @@ impl PolicyService for Policies {
 
         let basis = member.read_services(read).await;
         let facts = member.own.services.facts();
-        let state = basis.look(&member);
+        let state = basis.state(&member);
         let only = if network.is_empty() { None } else { Some(find_network(&state, &network)?) };
         let is_wanted = |network: &Network| only.is_none_or(|only| only.id == network.id);
 
@@ -157,7 +157,7 @@ impl Policies {
             Outcome::PolicyRule(rule) => rule.from.keys().chain(rule.to.keys()).count() > 0,
             _ => false,
         };
-        let nodes = hosts(&member.read_services(None).await.look(&member), network);
+        let nodes = hosts(&member.read_services(None).await.state(&member), network);
         let host_warnings = settle(&self.0, &member, &nodes, needs_labels).await;
         Ok(Written { outcome, host_warnings })
     }
@@ -178,7 +178,7 @@ async fn view(
 ) -> Result<v1::PolicyResponse, DaemonError> {
     let basis = member.read_services(None).await;
     let facts = member.own.services.facts();
-    let state = basis.look(member);
+    let state = basis.state(member);
 
     let policy = Policy::of(&state, find_network(&state, network)?, &facts, &BTreeSet::new());
     let (view, unmatched) = policy.view(is_wanted);
@@ -210,7 +210,7 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     let basis = member.read_services(Some(read)).await;
     let facts = member.own.services.facts();
     let (suggestions, left_out) =
-        suggestions(&Policy::of(&basis.look(&member), &network, &facts, &BTreeSet::new()), &drops);
+        suggestions(&Policy::of(&basis.state(&member), &network, &facts, &BTreeSet::new()), &drops);
     if left_out > 0 {
         let reason = "a container is unknown, or the protocol needs --port all";
         warnings.push(format!("no rule is suggested for {left_out} of the refusals: {reason}"));

@@ -117,7 +117,7 @@ async fn answer_why(
 /// Inspects the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.
 pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1::RunningEngine> {
     let deadline = tokio::time::Instant::now() + REPORT_TIMEOUT;
-    let engine = docker::foreign::look(daemon).await;
+    let engine = docker::foreign::list_networks(daemon).await;
 
     // The task that reports the host shows a failure.
     let _ = tokio::time::timeout_at(deadline, docker::report_host(daemon, member)).await;

@@ -41,7 +41,7 @@ async fn of_host(config: &Config) -> Vec<Finding> {
 
     let mut found = Vec::new();
     if let Some(docker) = &config.docker {
-        let engine = docker::look_at_engine(&docker.socket).await;
+        let engine = docker::survey_engine(&docker.socket).await;
         found.push(doctor::engine(&docker.socket.display().to_string(), Some(&engine), false));
     }
 

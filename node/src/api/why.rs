@@ -16,7 +16,7 @@ use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
 use pontoon_rules::diagnosis::why::{
-    Gathered, Knowledge, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways,
+    ClusterFacts, ContainerPair, EndAnswer, NoAnswer, Question, WalkStep, find_pairs, of_families, verdict, walk,
 };
 use pontoon_store::model::admin::Role;
 use pontoon_store::model::id::NodeId;
@@ -87,13 +87,13 @@ impl Investigation {
         let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
         let basis = member.read(Some(read), ReadExtent::Everything).await;
         for node in question.nodes() {
-            find_node(&basis.look(&member), node)?;
+            find_node(&basis.state(&member), node)?;
         }
 
-        let movables = movables_in(&basis.look(&member), &question);
+        let movables = movables_in(&basis.state(&member), &question);
         let Holders { holders, mut warnings } = ask_holders(&daemon, &member, &basis, &movables).await;
 
-        let is_current = basis.of(&basis.look(&member)).linearizable;
+        let is_current = basis.of(&basis.state(&member)).linearizable;
         let mut local_state = None;
         if !is_current {
             local_state = Some(daemon.names.own_state(&member));
@@ -105,20 +105,20 @@ impl Investigation {
     }
 
     /// Calls a function with the facts that need no probe. The state is locked only during the call.
-    fn with_facts<T>(&self, decide: impl FnOnce(&Knowledge<'_>) -> T) -> T {
+    fn with_facts<T>(&self, decide: impl FnOnce(&ClusterFacts<'_>) -> T) -> T {
         let services = self.member.own.services.facts();
 
         self.daemon.names.with_facts(&self.member, |names, ended| {
-            let state = self.basis.look(&self.member);
+            let state = self.basis.state(&self.member);
             let state = self.local_state.as_ref().unwrap_or(&state);
-            decide(&Knowledge { state, names, services: &services, ended, holders: &self.holders })
+            decide(&ClusterFacts { state, names, services: &services, ended, holders: &self.holders })
         })
     }
 
     /// Returns one walk for each tested pair of client and server. A walk is the list of steps up to the first failure.
     async fn walks(&mut self) -> Vec<Vec<WalkStep>> {
         // A pair first gets a walk for each address family. `of_families` joins these walks.
-        let mut walks_by_pair = match self.with_facts(|facts| ways(facts, &self.question)) {
+        let mut walks_by_pair = match self.with_facts(|facts| find_pairs(facts, &self.question)) {
             Ok((pairs, total)) => {
                 if total > pairs.len() {
                     self.warnings
@@ -144,13 +144,13 @@ impl Investigation {
     }
 
     /// Tests a pair in one address family.
-    async fn walk(&self, pair: &Way) -> Vec<WalkStep> {
+    async fn walk(&self, pair: &ContainerPair) -> Vec<WalkStep> {
         let facts = self.gather(pair, pair.questions(&self.question)).await;
         walk(&self.question, pair, &facts)
     }
 
     /// Asks the nodes of client and server at the same time. In both arrays, the client comes first.
-    async fn gather(&self, pair: &Way, questions: [v1::EndQuestion; 2]) -> [Gathered; 2] {
+    async fn gather(&self, pair: &ContainerPair, questions: [v1::EndQuestion; 2]) -> [EndAnswer; 2] {
         let [client_node, server_node] = pair.ends.each_ref().map(|end| end.endpoint.node);
         let [client_question, server_question] = questions;
 
@@ -167,14 +167,14 @@ impl Investigation {
     }
 
     /// Asks a node for the facts about one end.
-    async fn ask_end(&self, node: NodeId, question: v1::EndQuestion) -> Gathered {
+    async fn ask_end(&self, node: NodeId, question: v1::EndQuestion) -> EndAnswer {
         let answer = self.ask(node, v1::InquireRequest { end: Some(question), ..Default::default() }).await?;
         // An older daemon ignores the unknown field of the request.
-        answer.end.ok_or(Silence::Older)
+        answer.end.ok_or(NoAnswer::Older)
     }
 
     /// Asks a node. The error is the reason for a missing answer.
-    async fn ask(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, Silence> {
+    async fn ask(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, NoAnswer> {
         if self.outage(node).is_some() {
             // The user may have repaired the node a moment ago.
             hosts::test_all(&self.member, vec![node]).await;
@@ -185,18 +185,18 @@ impl Investigation {
 
         match self.daemon.slot.inquire(node, request, FACTS_TIMEOUT).await {
             Ok(answer) => Ok(answer),
-            Err(status) if status.code() == Code::Unimplemented => Err(Silence::Older),
+            Err(status) if status.code() == Code::Unimplemented => Err(NoAnswer::Older),
             Err(_) => {
                 // The node may have failed since its latest test.
                 hosts::test_new(&self.member, [node]).await;
-                Err(self.outage(node).unwrap_or(Silence::Unexplained))
+                Err(self.outage(node).unwrap_or(NoAnswer::Unexplained))
             }
         }
     }
 
     /// Returns the outage of a node, according to the latest test.
-    fn outage(&self, node: NodeId) -> Option<Silence> {
-        self.member.outages().remove(&node).map(Silence::Outage)
+    fn outage(&self, node: NodeId) -> Option<NoAnswer> {
+        self.member.outages().remove(&node).map(NoAnswer::Outage)
     }
 }
 

@@ -44,7 +44,7 @@ pub(crate) async fn after_arrival(daemon: &Daemon, member: &Member, moved: bool)
     };
     locate::broken_paths(daemon, member, &silent).await;
 
-    let mut warnings = cluster_view::with_place(member, |place| cluster_view::unreached(member, place, &silent));
+    let mut warnings = cluster_view::with_cluster_view(member, |place| cluster_view::unreached(member, place, &silent));
     fit_to_firewall(member, warnings.iter_mut().collect()).await;
     warnings
 }

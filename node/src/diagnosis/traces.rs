@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1::{NamespaceTrace, ProbeQuestion, ProbeResult, TraceRequest};
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_rules::diagnosis::why::MAX_WAYS;
+use pontoon_rules::diagnosis::why::MAX_PAIRS;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::object::Sandbox;
 use tokio::sync::oneshot;
@@ -98,7 +98,7 @@ fn sites(daemon: &Daemon, member: &Member, request: &TraceRequest) -> Vec<TraceS
         sites.push(TraceSite { endpoint: OVERLAY, site: Site::Overlay });
     }
 
-    for &endpoint in request.endpoints.iter().take(MAX_WAYS + 1) {
+    for &endpoint in request.endpoints.iter().take(MAX_PAIRS + 1) {
         if let Some(container) = running(daemon, member, EndpointId(endpoint)) {
             sites.push(TraceSite { endpoint, site: Site::Container(container.sandbox) });
         }

@@ -7,7 +7,7 @@ use std::process;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_rules::diagnosis::doctor::{EngineLook, EngineSettings, PluginLook};
+use pontoon_rules::diagnosis::doctor::{EngineSettings, EngineSurvey, PluginSurvey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -26,11 +26,11 @@ const ENGINE_PROGRAMS: [&str; 4] =
 const SPEC_FILES: [&str; 2] = ["/etc/docker/plugins/pontoon.spec", "/usr/lib/docker/plugins/pontoon.spec"];
 
 /// Requests the engine's version, firewall backend and networks.
-pub(crate) async fn engine(socket: &Path) -> EngineLook {
+pub(crate) async fn engine(socket: &Path) -> EngineSurvey {
     let request = async {
         let engine = Engine::connect(socket).await?;
         let (firewall, list) = tokio::try_join!(engine.firewall(), engine.networks())?;
-        Ok::<_, EngineError>(EngineLook::Answers {
+        Ok::<_, EngineError>(EngineSurvey::Answers {
             version: engine.version,
             api: engine.api_version,
             firewall,
@@ -45,7 +45,7 @@ pub(crate) async fn engine(socket: &Path) -> EngineLook {
     };
 
     let program = ENGINE_PROGRAMS.into_iter().find(|path| Path::new(path).exists());
-    EngineLook::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
+    EngineSurvey::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
 }
 
 /// Requests the settings of the engine's own networks. An engine without an answer has none.
@@ -62,7 +62,7 @@ pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
         let engine = Engine::connect(socket).await.ok()?;
         engine.info().await.ok()
     };
-    let (info, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::look(daemon));
+    let (info, _) = tokio::join!(timeout(ENGINE_TIMEOUT, request), super::foreign::list_networks(daemon));
 
     let pools = info.ok().flatten().map(|info| info.pools).unwrap_or_default();
     daemon.engine.pools.lock().clone_from(&pools);
@@ -70,7 +70,7 @@ pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
 }
 
 /// Sends `Plugin.Activate`, the first request of each engine, to the plugin socket.
-pub(crate) async fn plugin(socket: &Path) -> PluginLook {
+pub(crate) async fn plugin(socket: &Path) -> PluginSurvey {
     let path = resolved(socket).display().to_string();
 
     let problem = match timeout(PLUGIN_TIMEOUT, activate(socket)).await {
@@ -81,7 +81,7 @@ pub(crate) async fn plugin(socket: &Path) -> PluginLook {
 
     let address = format!("unix://{path}");
     let has_address = |spec: &&str| std::fs::read_to_string(spec).is_ok_and(|text| text.trim() == address);
-    PluginLook { path, problem, configured: SPEC_FILES.iter().any(has_address) }
+    PluginSurvey { path, problem, configured: SPEC_FILES.iter().any(has_address) }
 }
 
 /// Returns the problem with the plugin socket; `None` if this process responds as a driver.

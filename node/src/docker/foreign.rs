@@ -27,7 +27,7 @@ use crate::member::Member;
 const LIST_TIMEOUT: Duration = Duration::from_millis(1_500);
 
 /// Lists the networks of other drivers now, and records their subnets. Returns `None` unless an engine runs or starts.
-pub(crate) async fn look(daemon: &Daemon) -> Option<RunningEngine> {
+pub(crate) async fn list_networks(daemon: &Daemon) -> Option<RunningEngine> {
     let socket = &daemon.config.docker.as_ref()?.socket;
     let list = async { Engine::connect(socket).await?.networks().await };
 
@@ -65,7 +65,7 @@ impl ForeignSubnets {
         self.observations.mark_changed();
 
         while let Some(Ok(())) = member.unless_stopped(self.observations.changed()).await {
-            // A scan of containers repeats an earlier list of networks, which can be older than the list of `look`.
+            // A scan of containers repeats an earlier list of networks, which can be older than the list of `list_networks`.
             let observed = self.observations.borrow_and_update().clone();
             let Some(observed) = observed.filter(|observed| observed.seen.networks != networks) else { continue };
             networks.clone_from(&observed.seen.networks);

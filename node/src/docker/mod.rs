@@ -55,7 +55,7 @@ mod sync;
 mod watcher;
 mod wire;
 
-pub(crate) use checks::{engine as look_at_engine, plugin as look_at_plugin, read_pools, settings as look_at_settings};
+pub(crate) use checks::{engine as survey_engine, plugin as survey_plugin, read_pools, settings as read_settings};
 pub(crate) use context::EngineSync;
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;

@@ -434,7 +434,7 @@ async fn remove_from_cluster(
     if removal == Removal::Pruned {
         // An observer lacks the leases of a network without its own containers.
         let basis = member.read(None, ReadExtent::Network(&network.name)).await;
-        if survives_prune(&basis.look(member), member.node(), network, wall_clock()) {
+        if survives_prune(&basis.state(member), member.node(), network, wall_clock()) {
             info!(network = network.name, "a pruned network stays, because another host has used it recently");
             return Ok(false);
         }

@@ -11,7 +11,7 @@ use netlink_packet_route::link::{InfoBridgePort, InfoData, InfoKind, InfoVxlan};
 use pontoon_rules::dataplane::egress::DOCKER_GATEWAY;
 use pontoon_rules::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
 use pontoon_rules::dataplane::object::{Bridge, BridgeUse, Firewall, Ipv6, Port, VethPeer, Vxlan, VxlanSettings};
-use pontoon_rules::diagnosis::doctor::{Feature, FeatureTest, HostFirewall, HostLook, LinkFilters, VxlanDevice};
+use pontoon_rules::diagnosis::doctor::{Feature, FeatureTest, HostFirewall, HostSurvey, LinkFilters, VxlanDevice};
 use pontoon_rules::features::services::sample_table;
 use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{Mac, Vni};
@@ -38,7 +38,7 @@ pub fn release() -> String {
 ///
 /// # Errors
 /// When the kernel cannot be read.
-pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<HostLook, KernelError> {
+pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<HostSurvey, KernelError> {
     let mut linux = Linux::open(names.clone())?;
     let mut facts = linux.facts(vtep)?;
     let links = link::list(&mut linux.host).map_err(KernelError::netlink("list the host's links"))?;
@@ -73,7 +73,7 @@ pub fn look(names: &KernelNames, vtep: Option<IpAddr>, port: u16) -> Result<Host
         }
     }
 
-    Ok(HostLook {
+    Ok(HostSurvey {
         facts,
         chains: foreign.dropping,
         docker_rules: foreign.has_docker,

@@ -26,7 +26,7 @@ use netlink_sys::Socket;
 use netlink_sys::protocols::NETLINK_GENERIC;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::object::{WireGuardPeer, device_name};
-use pontoon_rules::dataplane::wireguard::{PeerSession, TunnelLook};
+use pontoon_rules::dataplane::wireguard::{PeerSession, TunnelTest};
 use pontoon_store::model::encryption::{Slot, TunnelKey};
 use pontoon_store::model::time::Timestamp;
 use zeroize::{Zeroize, Zeroizing};
@@ -81,10 +81,10 @@ pub fn has_wireguard() -> bool {
 ///
 /// # Errors
 /// When the daemon's namespace or WireGuard is missing.
-pub fn tunnel_sessions(names: &KernelNames) -> Result<TunnelLook, KernelError> {
+pub fn tunnel_sessions(names: &KernelNames) -> Result<TunnelTest, KernelError> {
     let socket = in_overlay(names, || WireGuardSocket::open().map_err(io::Error::other))?;
 
-    let mut tunnels = TunnelLook::default();
+    let mut tunnels = TunnelTest::default();
     for slot in [Slot::First, Slot::Second] {
         let device = socket.device(slot)?;
         tunnels.keys.extend(device.key.map(|key| (slot, key)));

@@ -67,7 +67,7 @@ async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> R
     let store = open(daemon, &mut data, member, membership).await?;
 
     member.end_work().await;
-    let changed = background::start(daemon, membership, store, member.at_work())?;
+    let changed = background::start(daemon, membership, store, member.carried_state())?;
     daemon.set_member(Some(changed.clone()));
     follow(daemon, &changed);
     info!(

@@ -11,7 +11,7 @@ use super::{Member, rollback};
 use crate::host;
 
 /// Calls a function with a member's view of the cluster.
-pub(crate) fn with_place<T>(member: &Member, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
+pub(crate) fn with_cluster_view<T>(member: &Member, call: impl FnOnce(&ClusterView<'_>) -> T) -> T {
     let status = member.store().status();
     let state = member.state();
 

@@ -12,7 +12,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use pontoon_proto::v1::{Event, HistoryQuery};
 use pontoon_rules::cluster::hosts::Outage;
-use pontoon_rules::containers::facts::{ServiceFacts, running_containers};
+use pontoon_rules::containers::facts::{ContainerFacts, running_containers};
 use pontoon_rules::containers::seen::Observation;
 use pontoon_rules::diagnosis::events::{Exits, PathResults, RepairCount, Situation, Tracker, is_tracked, of_disk};
 use pontoon_store::DiskLevel;
@@ -145,7 +145,7 @@ struct Recorder {
     tracker: Tracker,
     /// Index of the state at the previous check.
     index: LogIndex,
-    facts: ServiceFacts,
+    facts: ContainerFacts,
     /// Endpoints of this node whose containers had stopped at the previous check.
     stopped: BTreeSet<EndpointId>,
     /// Objects in which the view differed from the replica at the previous check.

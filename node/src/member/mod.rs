@@ -166,7 +166,7 @@ impl Member {
     }
 
     /// Returns the state that the next member of this daemon takes over, after a change of the node's role.
-    pub(crate) fn at_work(&self) -> CarriedState {
+    pub(crate) fn carried_state(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
         CarriedState { own: self.own.clone(), undone: self.undone.clone(), events: self.events.clone(), reached }
     }

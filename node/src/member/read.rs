@@ -105,7 +105,7 @@ impl ReadBasis {
     }
 
     /// Returns the state to answer from.
-    pub fn look<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
+    pub fn state<'a>(&'a self, member: &'a Member) -> ReadState<'a> {
         if let Some(fetched) = &self.fetched {
             return ReadState::Fetched(fetched);
         }

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::dataplane::observed::HostFacts;
@@ -72,7 +72,7 @@ pub trait StateSource: Send + Sync + 'static {
     }
 
     /// Returns the facts about services that the state lacks. A change of these facts needs a requested pass.
-    fn service_facts(&self) -> Arc<ServiceFacts> {
+    fn service_facts(&self) -> Arc<ContainerFacts> {
         Arc::default()
     }
 

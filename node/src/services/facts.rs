@@ -1,9 +1,9 @@
-//! Gathers the [`ServiceFacts`], and requests a pass when they change.
+//! Gathers the [`ContainerFacts`], and requests a pass when they change.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::containers::facts::{ServiceFacts, running_containers};
+use pontoon_rules::containers::facts::{ContainerFacts, running_containers};
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::Observation;
 use pontoon_store::model::id::EndpointId;
@@ -53,7 +53,7 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         }
 
         // Names need these facts also without a service.
-        let basic = ServiceFacts { doubts: member.doubts(), ..ServiceFacts::default() };
+        let basic = ContainerFacts { doubts: member.doubts(), ..ContainerFacts::default() };
 
         // One more round follows the end of the need: it releases the ports, and wakes the other loops.
         if is_needed || was_needed {
@@ -65,7 +65,7 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
             let dead = member.dead_hosts();
             let fences = member.own.services.fences();
             let mut facts =
-                ServiceFacts { node: Some(member.node()), dead, taken, containers, fences, ..basic.clone() };
+                ContainerFacts { node: Some(member.node()), dead, taken, containers, fences, ..basic.clone() };
             facts.sandboxes = starting.sandboxes(member, &facts).await;
 
             let has_changed = member.own.services.set_facts(if is_needed { facts } else { basic });
@@ -130,7 +130,7 @@ impl Starting {
     }
 
     /// Returns the namespaces of the starting containers, as far as the namespaces exist.
-    async fn sandboxes(&mut self, member: &Member, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
+    async fn sandboxes(&mut self, member: &Member, facts: &ContainerFacts) -> BTreeMap<EndpointId, Sandbox> {
         let files = unplaced(member, facts);
         self.namespaces.retain(|known, _| files.values().any(|netns| netns == known));
 
@@ -150,7 +150,7 @@ impl Starting {
 }
 
 /// Returns the namespace file of each running endpoint without a placement.
-fn unplaced(member: &Member, facts: &ServiceFacts) -> BTreeMap<EndpointId, String> {
+fn unplaced(member: &Member, facts: &ContainerFacts) -> BTreeMap<EndpointId, String> {
     let view = member.view();
     let mut joined = member.own.joined(&view);
     let unplaced = view.endpoints_of_node(member.node()).filter(|endpoint| endpoint.is_up() && !endpoint.is_placed());
@@ -165,7 +165,7 @@ fn unplaced(member: &Member, facts: &ServiceFacts) -> BTreeMap<EndpointId, Strin
 }
 
 /// Returns the namespace file that the engine shows for the container of an endpoint.
-fn observed_netns(facts: &ServiceFacts, endpoint: &Endpoint) -> Option<String> {
+fn observed_netns(facts: &ContainerFacts, endpoint: &Endpoint) -> Option<String> {
     let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
     Some(container.netns.clone())
 }

@@ -5,7 +5,7 @@
 pub use self::dns as names;
 pub use crate::cluster::hosts;
 pub use crate::dataplane::{egress, firewall, nft, observed, path_mtu, probe};
-pub use crate::diagnosis::{events, paths, ping, verdict};
+pub use crate::diagnosis::{events, paths, verdict};
 pub use crate::features::switching;
 #[cfg(any(test, feature = "memory-kernel"))]
 pub use crate::reconcile::memory;
@@ -24,7 +24,10 @@ pub mod dns {
 }
 
 pub mod doctor {
-    pub use crate::diagnosis::doctor::{ClusterView as ClusterPlace, Severity as Level, *};
+    pub use crate::diagnosis::doctor::{
+        ClusterView as ClusterPlace, EngineSurvey as EngineLook, HostSurvey as HostLook, PluginSurvey as PluginLook,
+        Severity as Level, *,
+    };
 }
 
 pub mod fast_path {
@@ -54,6 +57,10 @@ pub mod object {
     pub use crate::dataplane::object::{VethPeer as Peer, VxlanSettings as Tunnel, *};
 }
 
+pub mod ping {
+    pub use crate::diagnosis::ping::{TunnelPath as TunnelWay, *};
+}
+
 pub mod policy {
     pub use crate::containers::labels::keys::ALLOW_LABEL;
     pub use crate::features::policy::*;
@@ -69,7 +76,9 @@ pub mod services {
     pub use crate::compat::without_network;
     pub use crate::containers::candidates::{Backend, Candidates};
     pub use crate::containers::declarations::{Declarations, Warning};
-    pub use crate::containers::facts::{BackendFacts, RunningContainer, ServiceFacts, running_containers};
+    pub use crate::containers::facts::{
+        BackendFacts, ContainerFacts as ServiceFacts, RunningContainer, running_containers,
+    };
     pub use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
     pub use crate::containers::labels::meaning::check_labels;
     pub use crate::containers::labels::values::ContainerLabels;
@@ -79,10 +88,13 @@ pub mod services {
 }
 
 pub mod why {
-    pub use crate::diagnosis::why::*;
+    pub use crate::diagnosis::why::{
+        ClusterFacts as Knowledge, ContainerPair as Way, EndAnswer as Gathered, MAX_PAIRS as MAX_WAYS,
+        NoAnswer as Silence, find_pairs as ways, *,
+    };
 }
 
 pub mod wireguard {
     pub use crate::dataplane::object::{TunnelRoute, WireGuard, WireGuardPeer, device_name, slot_named};
-    pub use crate::dataplane::wireguard::*;
+    pub use crate::dataplane::wireguard::{TunnelTest as TunnelLook, *};
 }

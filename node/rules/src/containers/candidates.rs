@@ -12,7 +12,7 @@ use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::compose;
-use super::facts::ServiceFacts;
+use super::facts::ContainerFacts;
 
 /// Labels of a container without a workload.
 pub(crate) static NO_LABELS: Labels = Labels::new();
@@ -39,7 +39,7 @@ impl<'a> Backend<'a> {
     pub(crate) fn of(
         state: &'a State,
         endpoint: &'a Endpoint,
-        facts: &'a ServiceFacts,
+        facts: &'a ContainerFacts,
         has_ended: bool,
     ) -> Option<Self> {
         let is_own = facts.node == Some(endpoint.node);
@@ -161,7 +161,7 @@ pub struct Candidates<'a> {
 impl<'a> Candidates<'a> {
     /// Collects the containers of a network. `ended`: endpoints of this node that have ended, although the state may
     /// not say so yet.
-    pub fn of(state: &'a State, network: NetworkId, facts: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
+    pub fn of(state: &'a State, network: NetworkId, facts: &'a ContainerFacts, ended: &BTreeSet<EndpointId>) -> Self {
         Self::among(state, state.containers_of_network(network), facts, ended)
     }
 
@@ -169,7 +169,7 @@ impl<'a> Candidates<'a> {
     pub(crate) fn among(
         state: &'a State,
         endpoints: impl Iterator<Item = &'a Endpoint>,
-        facts: &'a ServiceFacts,
+        facts: &'a ContainerFacts,
         ended: &BTreeSet<EndpointId>,
     ) -> Self {
         let mut found = Self::default();

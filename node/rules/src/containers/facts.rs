@@ -17,7 +17,7 @@ use crate::cluster::hosts::Doubts;
 
 /// Facts of this node that take precedence over the cluster's state. The facts need no majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct ServiceFacts {
+pub struct ContainerFacts {
     /// This node.
     pub node: Option<NodeId>,
     /// Nodes whose host does not answer.
@@ -76,7 +76,7 @@ pub struct Fence {
     pub subnets: BTreeSet<IpNet>,
 }
 
-/// Returns the value for [`ServiceFacts::containers`].
+/// Returns the value for [`ContainerFacts::containers`].
 pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningContainer> {
     let mut containers = BTreeMap::new();
 

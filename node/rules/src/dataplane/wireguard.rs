@@ -42,7 +42,7 @@ impl PeerSession {
 
 /// Result of a test of this node's tunnels.
 #[derive(Debug, Default, Clone)]
-pub struct TunnelLook {
+pub struct TunnelTest {
     /// Time of the test.
     pub time: Timestamp,
     /// Nodes that have answered an echo request through the tunnel.
@@ -56,7 +56,7 @@ pub struct TunnelLook {
     pub clear: BTreeMap<Option<IpAddr>, u64>,
 }
 
-impl TunnelLook {
+impl TunnelTest {
     /// Returns the session with another node on the device of a slot.
     pub fn session(&self, cluster: &Cluster, slot: Slot, other: &Tunnel) -> PeerSession {
         self.sessions.get(&(slot, cluster.rotations.key_of(other, slot))).copied().unwrap_or_default()

@@ -21,10 +21,10 @@ mod vxlan;
 pub use address::addresses;
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
-pub use engine::{EngineLook, PluginLook, docker_gateway, driver, engine};
+pub use engine::{EngineSurvey, PluginSurvey, docker_gateway, driver, engine};
 pub use firewall::{Filters, HostFirewall};
 pub use host::{
-    Chain, Feature, FeatureTest, HostLook, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
+    Chain, Feature, FeatureTest, HostSurvey, PortHolder, VxlanDevice, docker_rules, forwarding, kernel, peer_port,
     vxlan_port,
 };
 pub use host_address::HostAddress;

@@ -23,7 +23,7 @@ use pontoon_proto::v1::{Event, EventFilter, Level};
 pub use self::exits::{Exit, Exits, has_failed};
 pub use self::hosts::{PathResults, RepairCount};
 use crate::cluster::hosts::Outages;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 
 /// Type of an event about missing events.
 pub const GAP: &str = "gap";
@@ -44,7 +44,7 @@ pub struct Situation<'a> {
     /// Results of the tests of other hosts.
     pub outages: &'a Outages,
     /// Containers of this node's engine, and the dead hosts.
-    pub facts: &'a ServiceFacts,
+    pub facts: &'a ContainerFacts,
     /// Endpoints of this node whose containers have stopped, although the state may not say so yet.
     pub stopped: &'a BTreeSet<EndpointId>,
     /// Results of the probes, for each kind of path.

@@ -109,7 +109,7 @@ fn sender(
 
 /// Path of a ping through a WireGuard tunnel.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct TunnelWay {
+pub struct TunnelPath {
     /// Address of this node inside the tunnel.
     pub from: IpAddr,
     /// Address of the other node inside the tunnel.
@@ -120,7 +120,7 @@ pub struct TunnelWay {
 
 /// Returns the tunnel that the packets to a target take. A node is tested through its tunnel only if plain VXLAN need
 /// not reach the node.
-pub fn tunnel_to(state: &State, me: NodeId, target: &Target<'_>) -> Option<TunnelWay> {
+pub fn tunnel_to(state: &State, me: NodeId, target: &Target<'_>) -> Option<TunnelPath> {
     let (node, is_plain) = match target {
         Target::Node(node) => {
             (node.id, state.uses_plain_vxlan() && node.is_direct() && state.nodes.get(&me)?.is_direct())
@@ -133,5 +133,5 @@ pub fn tunnel_to(state: &State, me: NodeId, target: &Target<'_>) -> Option<Tunne
 
     let (_, other) = wireguard::peers(state, me).find(|(other, _)| other.id == node)?;
     let port = other.port_of(state.cluster.as_ref()?.rotations.slots().sending);
-    Some(TunnelWay { from: wireguard::own(state, me)?.address(), to: other.address(), port })
+    Some(TunnelPath { from: wireguard::own(state, me)?.address(), to: other.address(), port })
 }

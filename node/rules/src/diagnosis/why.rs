@@ -1,4 +1,4 @@
-//! Explains a connection: [`ways`] finds the pairs of containers in the state, the daemon asks their hosts, and
+//! Explains a connection: [`find_pairs`] finds the pairs of containers in the state, the daemon asks their hosts, and
 //! [`walk`] turns the facts into steps.
 //!
 //! - `question`: the user's words
@@ -30,7 +30,7 @@ use pontoon_model::object::{Endpoint, Network};
 use pontoon_proto::v1::{self, Level, StepKind};
 
 pub use self::call::{Call, Callee, Caller};
-pub use self::ends::{Knowledge, ways};
+pub use self::ends::{ClusterFacts, find_pairs};
 pub use self::names::RESOLVER;
 use self::probes::Probing;
 pub use self::question::Question;
@@ -40,7 +40,7 @@ use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Station, TracePlan};
 
 /// Maximum number of pairs that one question tests.
-pub const MAX_WAYS: usize = 16;
+pub const MAX_PAIRS: usize = 16;
 
 /// One end of a connection.
 #[derive(Debug, Clone)]
@@ -78,7 +78,7 @@ impl std::fmt::Display for End {
 
 /// A client and a server, with everything that the state says about their connection.
 #[derive(Debug, Clone)]
-pub struct Way {
+pub struct ContainerPair {
     /// The client and the server.
     pub ends: [End; 2],
     /// Address at which the server gets the connection: its own address, or a movable address.
@@ -107,7 +107,7 @@ struct CalledService {
 
 /// Reason why a node has given no facts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Silence {
+pub enum NoAnswer {
     /// The node does not answer.
     Outage(Outage),
     /// The daemon does not know the question.
@@ -117,7 +117,7 @@ pub enum Silence {
 }
 
 /// Answer of the node of one end.
-pub type Gathered = Result<v1::EndFacts, Silence>;
+pub type EndAnswer = Result<v1::EndFacts, NoAnswer>;
 
 /// Facts about both ends of a pair. `None`: the node of that end has not answered.
 #[derive(Debug, Clone, Copy)]
@@ -129,13 +129,13 @@ struct PairFacts<'a> {
 }
 
 impl<'a> PairFacts<'a> {
-    fn of(answers: &'a [Gathered; 2]) -> Self {
+    fn of(answers: &'a [EndAnswer; 2]) -> Self {
         let [client, server] = answers;
         Self { client: client.as_ref().ok(), server: server.as_ref().ok() }
     }
 }
 
-impl Way {
+impl ContainerPair {
     /// Returns the questions for the client's node and for the server's node.
     pub fn questions(&self, question: &Question) -> [v1::EndQuestion; 2] {
         let [client, server] = &self.ends;
@@ -202,7 +202,7 @@ impl Way {
 
 /// Returns the steps of a connection up to its first failure. An answered probe outweighs the indirect tests.
 /// `answers`: the answers of the client's node and of the server's node.
-pub fn walk(question: &Question, pair: &Way, answers: &[Gathered; 2]) -> Vec<WalkStep> {
+pub fn walk(question: &Question, pair: &ContainerPair, answers: &[EndAnswer; 2]) -> Vec<WalkStep> {
     let [client, server] = &pair.ends;
     let facts = PairFacts::of(answers);
     let results = facts.client.map_or(&[][..], |facts| &facts.probes);

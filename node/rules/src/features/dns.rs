@@ -21,7 +21,7 @@ pub use self::fence::Fences;
 pub use self::local::LocalNames;
 use self::local::Rank;
 use crate::containers::candidates::{Backend, Candidates, NO_LABELS};
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::keys::SERVICE_LABEL;
 use crate::containers::seen::Links;
 
@@ -134,7 +134,7 @@ pub struct Directory<'a> {
     /// `None`: the directory has only the cluster's state.
     own: Option<OwnFacts<'a>>,
     /// `None`: the directory has no services.
-    services: Option<&'a ServiceFacts>,
+    services: Option<&'a ContainerFacts>,
 }
 
 impl<'a> Directory<'a> {
@@ -168,7 +168,7 @@ impl<'a> Directory<'a> {
     }
 
     /// Adds the names of services, which hide equal names of other containers than the client.
-    pub fn with_services(self, facts: &'a ServiceFacts) -> Self {
+    pub fn with_services(self, facts: &'a ContainerFacts) -> Self {
         let has_services = !self.state.services.is_empty();
         Self { services: has_services.then_some(facts), ..self }
     }
@@ -279,7 +279,7 @@ impl<'a> Directory<'a> {
     }
 
     /// Returns the backends behind the name of a service, or behind `tasks.NAME`.
-    fn backends(&self, service: &VirtualService, is_tasks: bool, facts: &'a ServiceFacts) -> Vec<&'a Endpoint> {
+    fn backends(&self, service: &VirtualService, is_tasks: bool, facts: &'a ContainerFacts) -> Vec<&'a Endpoint> {
         let present = self.state.endpoints_of_network(service.network).filter_map(|known| self.present(known));
         let backends = Candidates::among(self.state, present, facts, self.ended).backends(service);
 

@@ -26,7 +26,7 @@ pub use self::table::{EXCUSED, MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_S
 pub use self::view::{audited, warnings};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow::{self, LabelRule};
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::dataplane::observed::HostFacts;
@@ -117,7 +117,7 @@ pub struct Policy<'a> {
 
 impl<'a> Policy<'a> {
     /// Collects the rules. `ended`: see [`Candidates::of`].
-    pub fn of(state: &'a State, network: &'a Network, own: &'a ServiceFacts, ended: &BTreeSet<EndpointId>) -> Self {
+    pub fn of(state: &'a State, network: &'a Network, own: &'a ContainerFacts, ended: &BTreeSet<EndpointId>) -> Self {
         let containers = Candidates::of(state, network.id, own, ended);
 
         let stored = |rule| NetworkRule { origin: RuleOrigin::Command, rule: Cow::Borrowed(rule) };

@@ -12,7 +12,7 @@ use pontoon_model::state::State;
 use pontoon_model::switch::{Switch, SwitchStep};
 
 use crate::dataplane::object::Scope;
-use crate::dataplane::wireguard::{TunnelLook, peers};
+use crate::dataplane::wireguard::{TunnelTest, peers};
 
 /// The daemon's options for the tunnels.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -157,7 +157,7 @@ fn proof(state: &State, me: NodeId, network: Option<&Network>, switch: &Switch) 
 
 /// Returns the nodes with a session on the old device of a rotation, and no handshake with the new device. Each
 /// node comes with the UDP port of its new device.
-pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, tunnels: &TunnelLook) -> Vec<(&'a Node, u16)> {
+pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, tunnels: &TunnelTest) -> Vec<(&'a Node, u16)> {
     let Some(cluster) = &state.cluster else { return Vec::new() };
     let adding = cluster.rotations.switch.as_ref().filter(|switch| switch.step == SwitchStep::Adding);
     let slots = cluster.rotations.slots();

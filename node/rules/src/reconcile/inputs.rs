@@ -43,7 +43,7 @@ pub use self::select::{Difference, Plan};
 use self::services::ServiceInputs;
 pub use self::sweep::Sweep;
 use crate::cluster::local::local_networks;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::naming::KernelNames;
 use crate::dataplane::nft::Elements;
@@ -126,7 +126,7 @@ impl Inputs {
     /// Derives the inputs of node `me`. A node that is missing in the state keeps only its empty namespace. A node that
     /// only votes has no objects.
     pub fn of(state: &State, me: NodeId, names: &KernelNames, facts: &HostFacts) -> Self {
-        Self::with_own_facts(state, me, names, (facts, &ServiceFacts::default()), &BTreeSet::new())
+        Self::with_own_facts(state, me, names, (facts, &ContainerFacts::default()), &BTreeSet::new())
     }
 
     /// Derives the inputs like [`Self::of`], with facts that the state lacks. The endpoints in `ending` lose their
@@ -135,7 +135,7 @@ impl Inputs {
         state: &State,
         me: NodeId,
         names: &KernelNames,
-        (facts, service_facts): (&HostFacts, &ServiceFacts),
+        (facts, service_facts): (&HostFacts, &ContainerFacts),
         ending: &BTreeSet<EndpointId>,
     ) -> Self {
         let host = Desired { index: state.applied_index, ..Desired::default() };

@@ -9,7 +9,7 @@ use pontoon_model::time::Timestamp;
 
 use super::*;
 use crate::dataplane::naming::vxlan_named;
-use crate::dataplane::wireguard::{PeerSession, TunnelLook};
+use crate::dataplane::wireguard::{PeerSession, TunnelTest};
 use crate::dataplane::{path_mtu, probe};
 use crate::diagnosis::doctor::{self, Finding, Severity};
 use crate::diagnosis::ping::{Target, tunnel_to};
@@ -202,14 +202,14 @@ fn the_doctor_names_the_obstacles_of_encryption() {
 fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     let (mut state, key) = (rotating(SwitchStep::Adding), |n| fixtures::tunnel(n).key);
     let session = PeerSession { handshake: Some(Timestamp(0)), ..PeerSession::default() };
-    let mut look = TunnelLook {
+    let mut look = TunnelTest {
         time: Timestamp(180_000),
         answered: [NodeId(2)].into(),
         keys: [(Slot::First, key(1)), (Slot::Second, key(9))].into(),
         sessions: [((Slot::First, key(3)), session)].into(),
         clear: [(None, 1)].into(),
     };
-    let earlier = TunnelLook { time: Timestamp(179_999), ..look.clone() };
+    let earlier = TunnelTest { time: Timestamp(179_999), ..look.clone() };
     assert_eq!((earlier.live_peers(&state, ME), look.live_peers(&state, ME)), ([NodeId(3)].into(), [].into()));
     for (behind_nat, silent) in
         [(3, "1970-01-01T00:00:00Z; allow UDP port 51871 on node3"), (1, "both nodes are behind NAT")]
@@ -226,7 +226,7 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     look.time = Timestamp(1);
     assert_eq!(doctor::tunnel_keys(&state, ME, &look).len(), 2, "a lost echo request must not excuse node3");
     assert_eq!(
-        [look, TunnelLook::default()].map(|look| doctor::clear_packets(&look).level),
+        [look, TunnelTest::default()].map(|look| doctor::clear_packets(&look).level),
         [Severity::Warning, Severity::Ok]
     );
 }

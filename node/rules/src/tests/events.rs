@@ -14,7 +14,7 @@ use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
 use crate::cluster::hosts::{Outage, Outages};
-use crate::containers::facts::{RunningContainer, ServiceFacts};
+use crate::containers::facts::{ContainerFacts, RunningContainer};
 use crate::diagnosis::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
 
 const OTHER: NodeId = NodeId(2);
@@ -31,7 +31,7 @@ struct Scene {
     observes: bool,
     leader: Option<RaftId>,
     outages: Outages,
-    facts: ServiceFacts,
+    facts: ContainerFacts,
     paths: [PathResults; 1],
     repairs: [RepairCount; 1],
     latest: Vec<Event>,

@@ -163,7 +163,7 @@ fn an_image_declares_nothing_and_can_still_be_selected() {
 fn a_renamed_service_gets_its_port_at_once_and_the_old_name_returns_to_the_container() {
     let (mut world, network) = World::with_network();
     let is_service = |state: &State| {
-        let (ended, facts) = (BTreeSet::new(), crate::containers::facts::ServiceFacts::default());
+        let (ended, facts) = (BTreeSet::new(), crate::containers::facts::ContainerFacts::default());
         crate::features::dns::Directory::of_network(state, &network, &ended)
             .with_services(&facts)
             .service("web")

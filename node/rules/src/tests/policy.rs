@@ -12,7 +12,7 @@ use pontoon_proto::v1;
 use super::scopes::{crowd, inputs, pass, settled};
 use super::services::add_service;
 use super::*;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::features::movable::declarations;
@@ -60,7 +60,7 @@ fn add_movable(state: &mut State, address: &str) {
 }
 
 fn has_grant(state: &State, from: u64, to: u64) -> bool {
-    let own = ServiceFacts::default();
+    let own = ContainerFacts::default();
     let compiled =
         Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()).compile(ME, &mut Numbers::default());
     compiled.pairs.contains_key(&ClassPair {
@@ -137,7 +137,7 @@ fn a_label_reserves_its_address_once_and_until_its_last_container_is_gone() {
 
 #[test]
 fn a_refusal_keeps_the_name_that_its_container_had() {
-    let (mut state, own, mut log) = (policed(1, "audit"), ServiceFacts::default(), DropLog::default());
+    let (mut state, own, mut log) = (policed(1, "audit"), ContainerFacts::default(), DropLog::default());
     let [from, to] = [1, 240].map(|id| state.endpoints[&EndpointId(id)].mac.bytes());
     let origin = (state.networks[&NET].vni.get() * 2).to_ne_bytes();
     let key =
@@ -160,7 +160,7 @@ fn a_refusal_keeps_the_name_that_its_container_had() {
 #[test]
 fn a_suggestion_has_the_range_for_random_udp_ports() {
     let state = policed(3, "audit");
-    let own = ServiceFacts::default();
+    let own = ContainerFacts::default();
     let policy = Policy::of(&state, &state.networks[&NET], &own, &BTreeSet::new());
     let party = || Some(v1::Party { selector: "name=c1".into(), ..<_>::default() });
     let drop = |port: &str| v1::PolicyDrop { from: party(), to: party(), port: port.into(), ..<_>::default() };
@@ -180,7 +180,7 @@ fn a_suggestion_selects_all_containers_of_a_service_or_of_a_movable_address() {
         };
         let drop =
             v1::PolicyDrop { from: Some(party("c1")), to: Some(party("c2")), port: "80".into(), ..<_>::default() };
-        let own = ServiceFacts::default();
+        let own = ContainerFacts::default();
         suggestions(&Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()), &[drop]).0.remove(0).to
     };
     let mut state = policed(3, "audit");

@@ -13,7 +13,7 @@ use pontoon_proto::v1::BackendState::{self, *};
 use super::scopes::{crowd, inputs, pass, settled};
 use super::*;
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::{RunningContainer, ServiceFacts};
+use crate::containers::facts::{ContainerFacts, RunningContainer};
 use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
 use crate::dataplane::nft::{self, Value};
 use crate::dataplane::object::{Place, Scope};
@@ -58,7 +58,7 @@ fn add_link(state: &mut State, number: u16, exposure: Option<Exposure>) {
     state.reindex();
 }
 
-fn states(state: &State, facts: &ServiceFacts) -> Vec<BackendState> {
+fn states(state: &State, facts: &ContainerFacts) -> Vec<BackendState> {
     let backends =
         Candidates::of(state, NET, facts, &BTreeSet::new()).backends(state.services.values().next().unwrap());
     backends.iter().map(|backend| backend.state).collect()
@@ -75,7 +75,7 @@ fn a_port_stays_with_its_project_while_the_daemon_there_is_down() {
     }
     state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
 
-    let mut facts = ServiceFacts::default();
+    let mut facts = ContainerFacts::default();
     let backends = Candidates::of(&state, NET, &facts, &BTreeSet::new()).backends(&service);
     let behind = behind_port(&service.published[0], &backends);
     assert_eq!(Vec::from_iter(behind.iter().map(|backend| (backend.endpoint.id.0, backend.state))), [(240, Ready)]);
@@ -87,7 +87,7 @@ fn a_port_stays_with_its_project_while_the_daemon_there_is_down() {
 
 #[test]
 fn a_host_without_its_daemon_serves_last_and_a_dead_host_never() {
-    let (mut state, mut facts) = (crowd(2), ServiceFacts::default());
+    let (mut state, mut facts) = (crowd(2), ContainerFacts::default());
     add_service(&mut state, 1, &[2, 240]);
     assert_eq!(states(&state, &facts), [Ready, Ready]);
     state.nodes.get_mut(&NodeId(2)).unwrap().state = NodeState::Down;
@@ -101,7 +101,7 @@ fn a_host_without_its_daemon_serves_last_and_a_dead_host_never() {
 #[test]
 fn a_backend_behind_a_broken_path_of_its_own_transport_serves_last() {
     let mut state = crowd(2);
-    let mut facts = ServiceFacts::default();
+    let mut facts = ContainerFacts::default();
     add_service(&mut state, 1, &[2, 240]);
 
     facts.doubts.tunnels.insert(NodeId(2));
@@ -118,7 +118,9 @@ fn a_service_without_a_ready_backend_is_a_warning_unless_only_its_project_has_st
         let mut state = crowd(2);
         add_service(&mut state, port, &[2]).declared = declared;
         change(state.endpoints.get_mut(&EndpointId(2)).unwrap());
-        warnings(&state, &ServiceFacts::default(), false).iter().any(|of| of.text.contains("refuses connections until"))
+        warnings(&state, &ContainerFacts::default(), false)
+            .iter()
+            .any(|of| of.text.contains("refuses connections until"))
     };
     let (unpublished, published) = (1, 2);
     let stop = |endpoint: &mut Endpoint| endpoint.state = EndpointState::Stopped;
@@ -135,10 +137,14 @@ fn the_own_engine_decides_about_a_reused_endpoint() {
     let reused = state.endpoints[&EndpointId(2)].clone().rebound("e".into());
     let running = |name: &str, stopping| {
         let container = RunningContainer { name: name.into(), stopping, ..RunningContainer::default() };
-        ServiceFacts { node: Some(ME), containers: Some([("e".into(), container)].into()), ..ServiceFacts::default() }
+        ContainerFacts {
+            node: Some(ME),
+            containers: Some([("e".into(), container)].into()),
+            ..ContainerFacts::default()
+        }
     };
     state.endpoints.insert(reused.id, reused.clone());
-    assert_eq!(states(&state, &ServiceFacts::default()), []);
+    assert_eq!(states(&state, &ContainerFacts::default()), []);
     assert_eq!(states(&state, &running("another", false)), []);
     assert_eq!(states(&state, &running(&reused.name, false)), [Ready]);
     assert_eq!(states(&state, &running(&reused.name, true)), [Stopping]);
@@ -271,7 +277,7 @@ fn a_fenced_backend_replies_only_through_the_hosts_that_know_its_container() {
     let addresses = |id| state.endpoints[&EndpointId(id)].addresses.iter().copied().collect();
     let fence = crate::containers::facts::Fence { fenced: addresses(2), admitted: addresses(232), subnets: [].into() };
     let links = [Vec::new(), vec![fence]].map(|fences| {
-        let own = (&facts(), &ServiceFacts { fences, ..ServiceFacts::default() });
+        let own = (&facts(), &ContainerFacts { fences, ..ContainerFacts::default() });
         let kernel = settled(&crate::reconcile::inputs::Inputs::with_own_facts(
             &state,
             ME,

@@ -14,9 +14,10 @@ use pontoon_proto::v1::{EndFacts, EndQuestion, Level, PathTest, ProbeResult, Res
 use super::services::add_service;
 use super::{BTreeMap, BTreeSet, endpoint, network, state};
 use crate::cluster::hosts::Outage;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::diagnosis::why::{
-    Gathered, Knowledge, MAX_WAYS, Question, Silence, WalkStep, Way, of_families, verdict, walk, ways,
+    ClusterFacts, ContainerPair, EndAnswer, MAX_PAIRS, NoAnswer, Question, WalkStep, find_pairs, of_families, verdict,
+    walk,
 };
 use crate::features::dns::{LocalNames, OwnFacts};
 
@@ -29,8 +30,8 @@ struct Connection {
     state: State,
     /// The second word of the question.
     to: &'static str,
-    client: Gathered,
-    server: Gathered,
+    client: EndAnswer,
+    server: EndAnswer,
 }
 
 impl Connection {
@@ -82,18 +83,18 @@ impl Connection {
         Question::parse("web", self.to).unwrap()
     }
 
-    fn ways(&self) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
-        self.knowing(|known| ways(known, &self.question()))
+    fn find_pairs(&self) -> Result<(Vec<Vec<ContainerPair>>, usize), WalkStep> {
+        self.knowing(|known| find_pairs(known, &self.question()))
     }
 
-    fn knowing<T>(&self, decide: impl FnOnce(&Knowledge<'_>) -> T) -> T {
+    fn knowing<T>(&self, decide: impl FnOnce(&ClusterFacts<'_>) -> T) -> T {
         let mut state = self.state.clone();
         state.reindex();
 
-        let known = Knowledge {
+        let known = ClusterFacts {
             state: &state,
             names: OwnFacts { local: &LocalNames::default(), rebound: &BTreeMap::new(), dead: &BTreeSet::new() },
-            services: &ServiceFacts::default(),
+            services: &ContainerFacts::default(),
             ended: &BTreeSet::new(),
             holders: &[],
         };
@@ -102,13 +103,13 @@ impl Connection {
 
     /// Returns the question for the client's node.
     fn inquiry(&self) -> EndQuestion {
-        let (pairs, _) = self.ways().unwrap();
+        let (pairs, _) = self.find_pairs().unwrap();
         let [client, _] = pairs[0][0].questions(&self.question());
         client
     }
 
     fn steps(&self) -> Vec<WalkStep> {
-        match self.ways() {
+        match self.find_pairs() {
             Ok((pairs, _)) => walk(&self.question(), &pairs[0][0], &[self.client.clone(), self.server.clone()]),
             Err(step) => vec![step],
         }
@@ -171,8 +172,8 @@ fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
     let cases: [(Fault, _, _); 9] = [
         (|c| c.client().static_mac = "02:00:00:00:00:77".into(), StepKind::Sender, "a static ARP entry in web"),
         (|c| c.server().run = Some(engines::run("running", 5)), StepKind::Container, "is in a restart loop"),
-        (|c| c.server = Err(Silence::Outage(Outage::HostDown)), StepKind::Host, "node node2 is down"),
-        (|c| c.server = Err(Silence::Older), StepKind::Host, "node node2 has an older daemon"),
+        (|c| c.server = Err(NoAnswer::Outage(Outage::HostDown)), StepKind::Host, "node node2 is down"),
+        (|c| c.server = Err(NoAnswer::Older), StepKind::Host, "node node2 has an older daemon"),
         (|c| c.client().knows_peer = false, StepKind::Sender, "node1 has not learnt of db on node2"),
         (|c| c.client().source = "172.18.0.2".into(), StepKind::Sender, "a route in web on node1 leads 10.0.1.6 away"),
         (|c| c.server().path = Some(PathTest::default()), StepKind::Tunnel, "VXLAN packets from node1 to node2"),
@@ -199,7 +200,7 @@ fn an_answered_probe_excuses_no_fault_of_a_name_or_of_a_container() {
         (|c| c.to = "db@node3", StepKind::Name, "db runs on node2, and not on node3"),
         (|c| c.to = "cache", StepKind::Network, "cache is on network net2, and web on node1 is not"),
         (|c| c.client().resolution = Some(Resolution::default()), StepKind::Name, "has no address for db"),
-        (|c| c.client = Err(Silence::Unexplained), StepKind::Host, "cannot test the connection: node node1"),
+        (|c| c.client = Err(NoAnswer::Unexplained), StepKind::Host, "cannot test the connection: node node1"),
         (|c| c.db().state = EndpointState::Stopped, StepKind::Container, "db on node2 does not run"),
         (|c| c.client().runs = false, StepKind::Container, "web on node1 does not run"),
         (|c| c.server().paused = true, StepKind::Container, "db on node2 is paused"),
@@ -334,11 +335,11 @@ fn the_tested_pairs_of_a_large_service_have_every_client() {
         }
     }
 
-    let (pairs, all) = connection.ways().unwrap();
+    let (pairs, all) = connection.find_pairs().unwrap();
     let tested: BTreeSet<_> = pairs.iter().flatten().flat_map(|way| &way.ends).map(|end| end.endpoint.id).collect();
 
     assert_eq!(all, 100);
-    assert_eq!(pairs.len(), MAX_WAYS);
+    assert_eq!(pairs.len(), MAX_PAIRS);
     assert_eq!(tested.len(), 20, "ten clients and ten servers");
 }
 
@@ -441,7 +442,7 @@ fn no_rule_is_advised_for_a_port_without_a_server() {
 
 #[test]
 fn a_server_without_an_answer_of_its_node_is_not_said_to_run() {
-    let connection = Connection { server: Err(Silence::Older), ..Connection::working() };
+    let connection = Connection { server: Err(NoAnswer::Older), ..Connection::working() };
     let untested = connection.answer().steps.into_iter().filter(|step| step.level() == Level::Unspecified);
 
     let expected = [StepKind::Container, StepKind::Tunnel, StepKind::Path, StepKind::Receiver, StepKind::Listener];

@@ -81,7 +81,7 @@ impl RunningEngines {
 
         loop {
             let basis = member.read(None, ReadExtent::Network(&network.name)).await;
-            let missing = self.nodes_without(&basis.look(member), network);
+            let missing = self.nodes_without(&basis.state(member), network);
             if missing.is_empty() {
                 return Ok(self.silence_warnings(&member.store().state()));
             }

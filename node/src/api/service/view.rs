@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use pontoon_proto::v1;
 use pontoon_rules::containers::candidates::{Backend, Candidates};
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::features::services::warnings;
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId, ServiceId};
 use pontoon_store::model::service::{PublishedPort, VirtualService};
@@ -16,7 +16,7 @@ use crate::member::read::{ReadBasis, ReadState};
 /// A state with this node's own facts.
 pub(crate) struct Viewer<'a> {
     pub(super) state: &'a State,
-    facts: &'a ServiceFacts,
+    facts: &'a ContainerFacts,
     /// Endpoints of this node that have ended, although the state may still have them.
     ended: &'a BTreeSet<EndpointId>,
     /// True if the state has the containers of some networks only.
@@ -25,7 +25,7 @@ pub(crate) struct Viewer<'a> {
 
 /// Calls a function with the state of a read.
 pub(super) fn with_viewer<R>(member: &Member, basis: &ReadBasis, call: impl FnOnce(&Viewer<'_>) -> R) -> R {
-    if let ReadState::Fetched(state) = basis.look(member) {
+    if let ReadState::Fetched(state) = basis.state(member) {
         let facts = &member.own.services.facts();
         return call(&Viewer::of(state, facts, &BTreeSet::new()));
     }
@@ -42,7 +42,7 @@ pub(crate) fn with_own_viewer<R>(member: &Member, call: impl FnOnce(&Viewer<'_>)
 
 impl<'a> Viewer<'a> {
     /// Views a complete state.
-    pub(crate) fn of(state: &'a State, facts: &'a ServiceFacts, ended: &'a BTreeSet<EndpointId>) -> Self {
+    pub(crate) fn of(state: &'a State, facts: &'a ContainerFacts, ended: &'a BTreeSet<EndpointId>) -> Self {
         Self { state, facts, ended, is_partial: false }
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1;
-use pontoon_rules::diagnosis::why::{Caller, Silence, WalkStep};
+use pontoon_rules::diagnosis::why::{Caller, NoAnswer, WalkStep};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -33,7 +33,7 @@ impl Investigation {
         let backend_tests =
             Vec::from_iter(call.backends().into_iter().map(|(pair, questions)| self.gather(pair, questions)));
         let (answer, backend_facts) = tokio::join!(self.ask(call.sender(), probe), join_all(backend_tests));
-        let result = answer.and_then(|answer| answer.probe.ok_or(Silence::Older));
+        let result = answer.and_then(|answer| answer.probe.ok_or(NoAnswer::Older));
 
         if is_outside {
             let warning = "the probes come from a node: a firewall may treat other clients differently";

@@ -9,7 +9,7 @@ use pontoon_proto::v1;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::{probe, wireguard};
 use pontoon_rules::diagnosis::doctor::{HostAddress, PathSizes, sizes_up_to};
-use pontoon_rules::diagnosis::ping::{Target, TunnelWay, tunnel_to};
+use pontoon_rules::diagnosis::ping::{Target, TunnelPath, tunnel_to};
 use pontoon_rules::features::policy::check_enforceable;
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::{Endpoint, Family, Network, Sandbox};
@@ -205,7 +205,7 @@ enum Carrier {
     /// The probe network, with the MACs of this node and of the other node.
     Vxlan { vni: Vni, own_mac: Mac, peer_mac: Mac },
     /// The WireGuard tunnel.
-    Tunnel(TunnelWay),
+    Tunnel(TunnelPath),
 }
 
 impl PathPlan {
@@ -241,7 +241,7 @@ impl PathPlan {
             Carrier::Vxlan { vni, own_mac, peer_mac } => {
                 kernel::probe_both_ways(names, vni, (own_mac, peer_mac), &self.sizes).ok()?
             }
-            Carrier::Tunnel(TunnelWay { from, to, .. }) => {
+            Carrier::Tunnel(TunnelPath { from, to, .. }) => {
                 // In the tunnel, a container's packet has a VXLAN header. A probe has none, and must be as large.
                 let overhead = Family::of(to).vxlan_overhead();
                 let sizes = PathSizes::from([(to, self.sizes.iter().map(|size| size + overhead).collect())]);

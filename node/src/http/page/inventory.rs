@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use ipnet::IpNet;
 use pontoon_proto::{ShortName, v1};
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::features::policy::Policy;
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::EndpointId;
@@ -132,7 +132,7 @@ impl Inventory {
     pub(super) fn of(
         state: &State,
         members: &[v1::Member],
-        facts: &ServiceFacts,
+        facts: &ContainerFacts,
         stopped: &BTreeSet<EndpointId>,
     ) -> Self {
         let mut hosts: Vec<_> = members.iter().filter_map(host).collect();
@@ -197,7 +197,7 @@ fn host(member: &v1::Member) -> Option<HostItem> {
 /// Lists the networks by name. `containers` is the list to which the networks refer by position.
 fn networks(
     state: &State,
-    facts: &ServiceFacts,
+    facts: &ContainerFacts,
     stopped: &BTreeSet<EndpointId>,
     containers: &[ContainerItem],
 ) -> Vec<NetworkItem> {
@@ -258,7 +258,7 @@ fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {
 }
 
 /// Lists the containers, the worst first. The endpoints with the same name on one host are one container.
-fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
+fn containers(state: &State, facts: &ContainerFacts, stopped: &BTreeSet<EndpointId>) -> Vec<ContainerItem> {
     let mut groups = BTreeMap::<_, Vec<&Endpoint>>::new();
     for endpoint in Endpoint::oldest_first(state.endpoints.values().filter(|endpoint| endpoint.is_container())) {
         groups.entry((endpoint.node, &endpoint.name)).or_default().push(endpoint);
@@ -284,7 +284,7 @@ fn containers(state: &State, facts: &ServiceFacts, stopped: &BTreeSet<EndpointId
 
 fn interface(
     state: &State,
-    facts: &ServiceFacts,
+    facts: &ContainerFacts,
     stopped: &BTreeSet<EndpointId>,
     endpoint: &Endpoint,
 ) -> Option<InterfaceItem> {

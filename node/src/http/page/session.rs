@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_store::rt::wall_clock;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -158,7 +158,7 @@ impl Session {
         status.warnings = self.fit_to_firewall(&member, std::mem::take(&mut status.warnings)).await;
         status.warnings.extend(warnings::of_tasks(&status.tasks));
 
-        let fetch_gap = fetched.as_ref().map(|basis| basis.of(&basis.look(&member)).reason);
+        let fetch_gap = fetched.as_ref().map(|basis| basis.of(&basis.state(&member)).reason);
         let gap = match fetch_gap {
             Some(reason) if !reason.is_empty() => Some(reason),
             _ if status.leader == 0 => Some("no leader answers".to_owned()),
@@ -173,7 +173,7 @@ impl Session {
     async fn fetch(&self, member: Arc<Member>, nodes: usize) -> Arc<ReadBasis> {
         let applied = member.store().state().applied_index.0;
         let is_current = |basis: &Arc<ReadBasis>| {
-            let freshness = basis.of(&basis.look(&member));
+            let freshness = basis.of(&basis.state(&member));
             freshness.linearizable && freshness.applied_index >= applied
         };
         if let Some(basis) = self.results.fetched.latest().filter(is_current) {
@@ -282,9 +282,9 @@ impl Asker {
 
 /// Lists the objects of the most complete state that this node has.
 fn list_objects(daemon: &Daemon, member: &Member, fetched: Option<&ReadBasis>, members: &[v1::Member]) -> Inventory {
-    let facts = ServiceFacts { dead: member.dead_hosts(), ..ServiceFacts::clone(&member.own.services.facts()) };
+    let facts = ContainerFacts { dead: member.dead_hosts(), ..ContainerFacts::clone(&member.own.services.facts()) };
 
-    if let Some(ReadState::Fetched(state)) = fetched.map(|basis| basis.look(member)) {
+    if let Some(ReadState::Fetched(state)) = fetched.map(|basis| basis.state(member)) {
         return Inventory::of(state, members, &facts, &member.own.ended(member.store()));
     }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use pontoon_proto::v1;
-use pontoon_rules::containers::facts::ServiceFacts;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::container::Health;
 use pontoon_store::model::entry::{Entry, RequestId};
@@ -100,7 +100,7 @@ fn snapshot(state: &State) -> Snapshot {
         verdict: Some(v1::Verdict { level: v1::Level::Warning.into(), summary, cure: String::new() }),
         ..Default::default()
     };
-    let facts = ServiceFacts { dead: Arc::new([NodeId(dead)].into()), ..ServiceFacts::default() };
+    let facts = ContainerFacts { dead: Arc::new([NodeId(dead)].into()), ..ContainerFacts::default() };
     let inventory = Inventory::of(state, &status.members, &facts, &BTreeSet::new());
     Snapshot { node: state.nodes[&NodeId(own)].name.clone(), status, inventory, gap: None }
 }

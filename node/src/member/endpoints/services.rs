@@ -5,13 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
-use pontoon_rules::containers::facts::{BackendFacts, Fence, ServiceFacts};
+use pontoon_rules::containers::facts::{BackendFacts, ContainerFacts, Fence};
 use tokio::sync::Notify;
 
 /// Data that the tasks for services share with the reconcile loop, DNS and the API.
 #[derive(Debug, Default)]
 pub(crate) struct OwnServices {
-    facts: Mutex<Arc<ServiceFacts>>,
+    facts: Mutex<Arc<ContainerFacts>>,
     /// Filters that refuse connections to reused addresses.
     fences: Mutex<Vec<Fence>>,
     /// Wakes the task that gathers the facts.
@@ -25,14 +25,14 @@ pub(crate) struct OwnServices {
 }
 
 impl OwnServices {
-    pub(crate) fn facts(&self) -> Arc<ServiceFacts> {
+    pub(crate) fn facts(&self) -> Arc<ContainerFacts> {
         self.facts.lock().clone()
     }
 
     /// Replaces the facts, except those about backends. Returns whether they have changed.
-    pub(crate) fn set_facts(&self, facts: ServiceFacts) -> bool {
+    pub(crate) fn set_facts(&self, facts: ContainerFacts) -> bool {
         let mut known = self.facts.lock();
-        let new = Arc::new(ServiceFacts { backends: known.backends.clone(), ..facts });
+        let new = Arc::new(ContainerFacts { backends: known.backends.clone(), ..facts });
         let old = std::mem::replace(&mut *known, new.clone());
         drop(known);
 

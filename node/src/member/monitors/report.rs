@@ -67,7 +67,7 @@ fn reported_routes(routes: &[HostRoute]) -> Vec<HostRoute> {
 
 /// Reports this host after each pass of the reconcile loop that has found a change.
 #[derive(Debug)]
-pub(crate) struct Reports<E> {
+pub(crate) struct HostReporter<E> {
     pub(crate) member: Arc<Member>,
     /// Status of the reconcile loop.
     pub(crate) passes: watch::Receiver<DataPlaneStatus>,
@@ -87,7 +87,7 @@ pub(crate) struct ReportInput {
     engine: String,
 }
 
-impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Reports<E> {
+impl<E: Fn(&mut HostFacts) -> String + Send + Sync> HostReporter<E> {
     /// Returns the facts and the engine version to report, or `None` before the first pass.
     fn input(&mut self) -> Option<ReportInput> {
         let status = self.passes.borrow_and_update();
@@ -102,7 +102,7 @@ impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Reports<E> {
     }
 }
 
-impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Periodic for Reports<E> {
+impl<E: Fn(&mut HostFacts) -> String + Send + Sync> Periodic for HostReporter<E> {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.reported = self.input();
         if let Some(ReportInput { facts, engine }) = &self.reported {

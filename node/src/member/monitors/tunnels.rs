@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_rules::dataplane::wireguard::{self, TunnelLook};
+use pontoon_rules::dataplane::wireguard::{self, TunnelTest};
 use pontoon_rules::diagnosis::doctor::PathSizes;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::rt::wall_clock;
@@ -24,14 +24,14 @@ use crate::periodic::Periodic;
 pub(crate) struct TunnelHealth {
     /// Answers to the echo requests.
     pub(crate) results: ProbeResults,
-    latest: Mutex<TunnelLook>,
+    latest: Mutex<TunnelTest>,
     /// Counters in the kernel at the latest test.
     counted: tokio::sync::Mutex<ClearPackets>,
 }
 
 impl TunnelHealth {
     /// Returns the result of the latest test.
-    pub(crate) fn latest(&self) -> TunnelLook {
+    pub(crate) fn latest(&self) -> TunnelTest {
         self.latest.lock().clone()
     }
 }
@@ -41,7 +41,7 @@ fn peers(member: &Member) -> BTreeSet<NodeId> {
 }
 
 /// Sends an echo request through each tunnel, and reads the sessions. Takes at most a second.
-pub(crate) async fn ask(member: &Member, names: &KernelNames) -> Result<TunnelLook, DaemonError> {
+pub(crate) async fn ask(member: &Member, names: &KernelNames) -> Result<TunnelTest, DaemonError> {
     let (health, _) = ask_some(member, names, &peers(member)).await?;
     Ok(health)
 }
@@ -51,7 +51,7 @@ async fn ask_some(
     member: &Member,
     names: &KernelNames,
     nodes: &BTreeSet<NodeId>,
-) -> Result<(TunnelLook, BTreeMap<NodeId, Duration>), DaemonError> {
+) -> Result<(TunnelTest, BTreeMap<NodeId, Duration>), DaemonError> {
     let from;
     let peers: BTreeMap<IpAddr, NodeId>;
     {
@@ -71,13 +71,13 @@ async fn ask_some(
         let times: BTreeMap<_, _> = answers.into_iter().map(|((to, _), time)| (peers[&to], time)).collect();
 
         let answered = times.keys().copied().collect();
-        kernel::tunnel_sessions(&names).map(|sessions| (TunnelLook { time: wall_clock(), answered, ..sessions }, times))
+        kernel::tunnel_sessions(&names).map(|sessions| (TunnelTest { time: wall_clock(), answered, ..sessions }, times))
     });
     Ok(tested.await.map_err(|error| DaemonError::bug(error.to_string()))??)
 }
 
 /// Tests all tunnels, and keeps the result. Only the misses of [`test_in_turn`] make a node unreached.
-pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<TunnelLook, DaemonError> {
+pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<TunnelTest, DaemonError> {
     let (health, times) = ask_some(member, names, &peers(member)).await?;
     member.monitors.tunnels.results.note(&health.answered, &times);
     publish(member, names, health).await
@@ -98,7 +98,7 @@ pub(crate) async fn test_in_turn(member: &Member, names: &KernelNames) -> Result
 }
 
 /// Adds the clear packets to the result of a test, and keeps the result.
-async fn publish(member: &Member, names: &KernelNames, mut health: TunnelLook) -> Result<TunnelLook, DaemonError> {
+async fn publish(member: &Member, names: &KernelNames, mut health: TunnelTest) -> Result<TunnelTest, DaemonError> {
     // The lock lasts to the end, so that concurrent tests count each packet once.
     let mut counted = member.monitors.tunnels.counted.lock().await;
     health.clear = member.monitors.tunnels.latest().clear;

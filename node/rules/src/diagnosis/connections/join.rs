@@ -12,14 +12,14 @@ use pontoon_proto::v1::{Connection, ConnectionSample, ListDropsResponse, Party, 
 
 use super::count::is_on;
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::features::movable;
 
 /// Kind and name of the clients outside the networks.
 pub const OUTSIDE: &str = "outside";
 
 /// Returns the connections by network, client, server and port.
-pub fn join(state: &State, facts: &ServiceFacts, samples: &[ConnectionSample]) -> Vec<Connection> {
+pub fn join(state: &State, facts: &ContainerFacts, samples: &[ConnectionSample]) -> Vec<Connection> {
     let groups =
         samples.iter().flat_map(|sample| &sample.groups).map(|(id, group)| (EndpointId(*id), &**group)).collect();
     let mut rows =
@@ -79,7 +79,7 @@ fn talker(kind: &str, name: &str) -> Talker {
 /// The list of connections while it grows.
 struct Rows<'a> {
     state: &'a State,
-    facts: &'a ServiceFacts,
+    facts: &'a ContainerFacts,
     /// Group of each container, as its host reports it.
     groups: BTreeMap<EndpointId, &'a str>,
     /// Possible backends of the networks that have been needed so far.

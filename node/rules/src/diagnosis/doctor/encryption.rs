@@ -11,7 +11,7 @@ use pontoon_proto::ShellCommand;
 use super::firewall::open_port;
 use super::{Check, Finding, count};
 use crate::dataplane::object::device_name;
-use crate::dataplane::wireguard::{TunnelLook, own};
+use crate::dataplane::wireguard::{TunnelTest, own};
 use crate::features::switching::missing_handshakes;
 
 /// Returns the names of the nodes. `None`: there are no nodes.
@@ -100,7 +100,7 @@ pub fn switch(state: &State, network: Option<&Network>, switch: &Switch) -> Find
 }
 
 /// Checks the tunnel from node `me` to another node. `None`: the nodes need no tunnel, or the other node is not ready.
-pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelLook) -> Option<Finding> {
+pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelTest) -> Option<Finding> {
     let cluster = state.cluster.as_ref()?;
     let own_tunnel = own(state, me)?;
     let node = state.nodes.get(&other).filter(|node| other != me && node.state == NodeState::Ready)?;
@@ -133,7 +133,7 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelLook) ->
 }
 
 /// Checks the keys of this node's devices, and the handshakes that a rotation waits for.
-pub fn tunnel_keys(state: &State, me: NodeId, tunnels: &TunnelLook) -> Vec<Finding> {
+pub fn tunnel_keys(state: &State, me: NodeId, tunnels: &TunnelTest) -> Vec<Finding> {
     let (Some(cluster), Some(own_tunnel)) = (&state.cluster, own(state, me)) else { return Vec::new() };
     let mut found = Vec::new();
 
@@ -155,7 +155,7 @@ pub fn tunnel_keys(state: &State, me: NodeId, tunnels: &TunnelLook) -> Vec<Findi
 }
 
 /// Reports the plain packets of encrypted networks that this node has dropped.
-pub fn clear_packets(tunnels: &TunnelLook) -> Finding {
+pub fn clear_packets(tunnels: &TunnelTest) -> Finding {
     let total: u64 = tunnels.clear.values().sum();
     let evidence =
         format!("{} of encrypted networks since the start of pontoond", count(total as usize, "clear packet"));

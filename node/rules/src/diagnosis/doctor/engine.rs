@@ -15,7 +15,7 @@ const PLUGIN_PATH: &str = "/run/docker/plugins/pontoon.sock";
 
 /// Observations of the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum EngineLook {
+pub enum EngineSurvey {
     /// The engine answers.
     Answers {
         /// Version of the engine.
@@ -38,7 +38,7 @@ pub enum EngineLook {
     },
 }
 
-impl EngineLook {
+impl EngineSurvey {
     /// Returns whether this host has Docker, even if Docker does not answer now. `used`: true if the cluster knows
     /// networks of this engine.
     pub fn is_here(&self, used: bool) -> bool {
@@ -47,21 +47,21 @@ impl EngineLook {
 }
 
 /// Checks whether the engine answers at its socket. `facts`: `None` if the daemon runs without Docker. `used`: as for
-/// [`EngineLook::is_here`].
-pub fn engine(socket: &str, facts: Option<&EngineLook>, used: bool) -> Finding {
+/// [`EngineSurvey::is_here`].
+pub fn engine(socket: &str, facts: Option<&EngineSurvey>, used: bool) -> Finding {
     match facts {
         None => Finding::ok(Check::Engine, "disabled (--docker off)"),
-        Some(EngineLook::Answers { version, api, firewall, .. }) => {
+        Some(EngineSurvey::Answers { version, api, firewall, .. }) => {
             let firewall = firewall.as_ref().map(|name| format!(", firewall {name}")).unwrap_or_default();
             Finding::ok(Check::Engine, format!("Docker {version} (API {api}{firewall}) answers at {socket}"))
         }
-        Some(facts @ EngineLook::Silent { why, .. }) if !facts.is_here(used) => {
+        Some(facts @ EngineSurvey::Silent { why, .. }) if !facts.is_here(used) => {
             let evidence = format!("Docker is not installed: neither dockerd nor {socket} exists: {why}");
             let cure = "start pontoond with --docker off if this host needs no Docker, or with --docker PATH if \
                         Docker's socket has another path";
             Finding::warning(Check::Engine, evidence, cure)
         }
-        Some(EngineLook::Silent { why, program, .. }) => {
+        Some(EngineSurvey::Silent { why, program, .. }) => {
             let program = program.as_deref().map(|path| format!(" ({path} is installed)")).unwrap_or_default();
             let cure = "systemctl start docker (journalctl -u docker shows why Docker stopped); start pontoond with \
                         --docker PATH if Docker's socket has another path, or with --docker off to run without Docker";
@@ -72,8 +72,8 @@ pub fn engine(socket: &str, facts: Option<&EngineLook>, used: bool) -> Finding {
 
 /// Returns a failure if the engine lacks IPv4 forwarding for `docker_gwbridge`. With the backend nftables, Docker
 /// never enables forwarding, and refuses to create bridges without forwarding.
-pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding> {
-    let EngineLook::Answers { firewall, networks, .. } = engine else { return None };
+pub fn docker_gateway(engine: &EngineSurvey, forwarding4: bool) -> Option<Finding> {
+    let EngineSurvey::Answers { firewall, networks, .. } = engine else { return None };
     let is_nftables = firewall.as_ref().is_some_and(|name| name.starts_with("nftables"));
     let is_missing = networks.iter().all(|network| network.name != DOCKER_GATEWAY);
     let is_broken = !forwarding4 && (is_nftables || is_missing);
@@ -93,7 +93,7 @@ pub fn docker_gateway(engine: &EngineLook, forwarding4: bool) -> Option<Finding>
 
 /// Observations of the drivers' socket.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PluginLook {
+pub struct PluginSurvey {
     /// Path of the socket, without symbolic links in the folder.
     pub path: String,
     /// Description of the problem. `None`: this daemon answers at the path as a driver.
@@ -105,8 +105,8 @@ pub struct PluginLook {
 /// Checks whether Docker finds the drivers and has the cluster's networks. `cluster`: the state and this node's id.
 /// `trouble`: error of the loop that creates the networks in Docker.
 pub fn driver(
-    plugin: &PluginLook,
-    engine: &EngineLook,
+    plugin: &PluginSurvey,
+    engine: &EngineSurvey,
     cluster: Option<(&State, NodeId)>,
     trouble: Option<&str>,
 ) -> Finding {
@@ -126,7 +126,7 @@ pub fn driver(
     }
 
     let mut evidence = format!("this daemon answers at {path}");
-    let EngineLook::Answers { networks, .. } = engine else { return Finding::ok(Check::Driver, evidence) };
+    let EngineSurvey::Answers { networks, .. } = engine else { return Finding::ok(Check::Driver, evidence) };
 
     let ours: Vec<&SeenNetwork> = networks.iter().filter(|network| network.ours).collect();
     evidence += &format!("; Docker has {} of the driver pontoon", count(ours.len(), "network"));

@@ -222,7 +222,7 @@ pub struct Chain {
 
 /// Observations of this host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct HostLook {
+pub struct HostSurvey {
     /// Facts about the host.
     pub facts: HostFacts,
     /// Chains that drop forwarded packets unless a rule accepts them.
@@ -244,7 +244,7 @@ pub struct HostLook {
 /// Docker's containers do not work, and the containers cannot reach other networks. Docker creates the rules when
 /// Docker starts. If another program deletes the rules later, Docker creates them again only after a reload of
 /// firewalld.
-pub fn docker_rules(host: &HostLook) -> Option<Finding> {
+pub fn docker_rules(host: &HostSurvey) -> Option<Finding> {
     // nft does not show the rules of iptables-legacy.
     if host.docker_rules || host.legacy_filter.is_some() {
         return None;
@@ -257,7 +257,7 @@ pub fn docker_rules(host: &HostLook) -> Option<Finding> {
 
 /// Checks whether containers can connect to the outside. `gateway`: Pontoon's gateway bridge. `docker`: true if this
 /// host has Docker, which uses `docker_gwbridge` instead.
-pub fn forwarding(host: &HostLook, gateway: &str, docker: bool, view: Option<&ClusterView<'_>>) -> Vec<Finding> {
+pub fn forwarding(host: &HostSurvey, gateway: &str, docker: bool, view: Option<&ClusterView<'_>>) -> Vec<Finding> {
     let facts = &host.facts;
     let mut found = Vec::new();
 
@@ -317,7 +317,7 @@ fn unforwarded(facts: &HostFacts) -> impl Iterator<Item = Finding> {
 }
 
 /// Warns of each chain that drops a bridge's packets of this family.
-fn closed_chains(host: &HostLook, bridge: &str, family: Family) -> impl Iterator<Item = Finding> {
+fn closed_chains(host: &HostSurvey, bridge: &str, family: Family) -> impl Iterator<Item = Finding> {
     // Docker's own chain accepts traffic of Docker's bridges. The daemon's rules in DOCKER-USER accept traffic of the
     // gateway bridge.
     let is_dockers = |chain: &Chain| host.facts.docker_user && chain.name == "ip filter FORWARD";
@@ -339,7 +339,7 @@ fn closed_chains(host: &HostLook, bridge: &str, family: Family) -> impl Iterator
 }
 
 /// Warns of rules of iptables-legacy that may drop packets from containers to the outside.
-fn legacy_filter(host: &HostLook, bridge: &str, docker: bool) -> Option<Finding> {
+fn legacy_filter(host: &HostSurvey, bridge: &str, docker: bool) -> Option<Finding> {
     let rules = host.legacy_filter.as_ref()?;
 
     // If Docker does not write its rules to nftables, the legacy filter is Docker's own and accepts traffic of Docker's

@@ -178,13 +178,13 @@ fn seen(id: &str, ours: bool, made_for: Option<u64>) -> SeenNetwork {
     }
 }
 
-fn answers(networks: Vec<SeenNetwork>) -> EngineLook {
-    EngineLook::Answers { version: "26.1.5".into(), api: "1.45".into(), firewall: None, networks }
+fn answers(networks: Vec<SeenNetwork>) -> EngineSurvey {
+    EngineSurvey::Answers { version: "26.1.5".into(), api: "1.45".into(), firewall: None, networks }
 }
 
 #[test]
 fn engines() {
-    let silent = |socket, program: Option<&str>| EngineLook::Silent {
+    let silent = |socket, program: Option<&str>| EngineSurvey::Silent {
         why: "refused".into(),
         socket,
         program: program.map(str::to_owned),
@@ -204,13 +204,14 @@ fn engines() {
 
 #[test]
 fn drivers() {
-    let plugin = |path: &str, configured| PluginLook { path: path.into(), problem: None, configured };
+    let plugin = |path: &str, configured| PluginSurvey { path: path.into(), problem: None, configured };
     let usual = plugin("/run/docker/plugins/pontoon.sock", false);
     let state = state();
-    let ask = |plugin: &PluginLook, networks| driver(plugin, &answers(networks), Some((&state, ME)), Some("conflict"));
+    let ask =
+        |plugin: &PluginSurvey, networks| driver(plugin, &answers(networks), Some((&state, ME)), Some("conflict"));
     let there = || vec![seen("a", true, Some(7))];
     reports(&ask(&usual, there()), Severity::Ok, "", &["/run/docker/plugins/pontoon.sock", "1 network of the driver"]);
-    let broken = PluginLook { problem: Some("process 4711 listens there".into()), ..usual.clone() };
+    let broken = PluginSurvey { problem: Some("process 4711 listens there".into()), ..usual.clone() };
     reports(&ask(&broken, there()), Severity::Failure, "", &["process 4711 listens there"]);
     let other_path = ask(&plugin("/run/x/pontoon.sock", false), there());
     reports(&other_path, Severity::Failure, "", &["/run/x/pontoon.sock", "/run/docker/plugins/pontoon.sock"]);
@@ -220,7 +221,7 @@ fn drivers() {
         reports(&ask(&usual, networks), Severity::Warning, "", &["lacks net7", "conflict"]);
     }
     // The engine does not answer: another check reports the failure.
-    let silent = EngineLook::Silent { why: "refused".into(), socket: false, program: None };
+    let silent = EngineSurvey::Silent { why: "refused".into(), socket: false, program: None };
     reports(&driver(&usual, &silent, Some((&state, ME)), None), Severity::Ok, "", &["answers"]);
     reports(&driver(&usual, &answers(vec![]), None, None), Severity::Ok, "", &["0 networks"]);
 }
@@ -228,7 +229,7 @@ fn drivers() {
 #[test]
 fn networks_that_an_engine_made_are_there() {
     let mut state = state();
-    let usual = PluginLook { path: "/run/docker/plugins/pontoon.sock".into(), problem: None, configured: false };
+    let usual = PluginSurvey { path: "/run/docker/plugins/pontoon.sock".into(), problem: None, configured: false };
     let ask = |state: &State| driver(&usual, &answers(vec![seen("a", true, None)]), Some((state, ME)), None);
     reports(&ask(&state), Severity::Warning, "", &["lacks net7"]);
     let known = EngineNetwork { network: NetworkId(7), node: ME, id: "a".into(), containers: vec![] };
@@ -328,7 +329,7 @@ fn an_engine_that_cannot_forward_is_a_failure() {
     let ask = |firewall: &str, network: &str, forwards| {
         let networks = vec![SeenNetwork { name: network.into(), ..SeenNetwork::default() }];
         let (version, api, firewall) = ("29.7.2".into(), "1.55".into(), Some(firewall.into()));
-        Vec::from_iter(docker_gateway(&EngineLook::Answers { version, api, firewall, networks }, forwards))
+        Vec::from_iter(docker_gateway(&EngineSurvey::Answers { version, api, firewall, networks }, forwards))
     };
     let fails = |found: Vec<Finding>, words| reports_only(&found, Severity::Failure, DOCKER_GATEWAY, words);
     fails(ask("nftables+firewalld", DOCKER_GATEWAY, false), &["nftables", "outside"]);
@@ -344,7 +345,7 @@ fn ways_out() {
         gateways: gateways.iter().map(|gateway| (*gateway).to_owned()).collect(),
     };
     let ask = |facts: HostFacts, chains: &[Chain], docker| {
-        let look = HostLook { facts, chains: chains.to_vec(), ..HostLook::default() };
+        let look = HostSurvey { facts, chains: chains.to_vec(), ..HostSurvey::default() };
         forwarding(&look, "pontoon_gw", docker, None)
     };
     reports_only(&ask(facts(), &[], true), Severity::Ok, "", &["ip_forward is 1", "Docker forwards"]);
@@ -442,7 +443,7 @@ fn overlapping_routes() {
 #[test]
 fn ipv6_leaves_only_where_it_is_forwarded() {
     let mut state = tests::small_state();
-    let look = HostLook { facts: facts(), ..HostLook::default() };
+    let look = HostSurvey { facts: facts(), ..HostSurvey::default() };
     let ask = |state: &State, docker| at(state, &[1], |place| forwarding(&look, "pontoon_gw", docker, Some(place)));
     reports_only(&ask(&state, false), Severity::Warning, "", &["IPv6"]);
     reports_only(&ask(&state, true), Severity::Ok, "", &[]);
@@ -456,7 +457,7 @@ fn ipv6_leaves_only_where_it_is_forwarded() {
 fn chains_for_ipv6_count_only_if_a_container_needs_them() {
     let chains = ["ip t c", "inet t c", "ip6 t c"].map(|name| Chain { name: name.into(), gateways: vec![] }).to_vec();
     let facts = HostFacts { forwarding6: crate::dataplane::observed::Forwarding6::On, ..facts() };
-    let look = HostLook { facts, chains, ..HostLook::default() };
+    let look = HostSurvey { facts, chains, ..HostSurvey::default() };
     let subjects = |found: Vec<Finding>| found.into_iter().map(|finding| finding.subject).collect::<Vec<_>>();
     assert_eq!(subjects(forwarding(&look, "gw", false, None)), ["ip t c", "inet t c"]);
     let found = at(&tests::small_state(), &[1], |place| forwarding(&look, "gw", false, Some(place)));
@@ -510,7 +511,7 @@ fn filters_that_nftables_does_not_show() {
     let ask = |docker, docker_user, rules: Option<&[&str]>| {
         let facts = HostFacts { docker_user, ..facts() };
         let legacy_filter = rules.map(|rules| rules.iter().map(|rule| (*rule).to_owned()).collect());
-        forwarding(&HostLook { facts, legacy_filter, ..HostLook::default() }, "pontoon_gw", docker, None)
+        forwarding(&HostSurvey { facts, legacy_filter, ..HostSurvey::default() }, "pontoon_gw", docker, None)
     };
     let drops: Option<&[&str]> = Some(&["-P FORWARD DROP"]);
     // Each row: the host has Docker, Docker writes to nftables, bridge that the rules must accept.

@@ -10,7 +10,7 @@ use pontoon_proto::v1::{BackendState, ContainerRun, Event, Level};
 
 use super::event;
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 
 /// Number of ends in a row that make a loop.
 const LOOP_ENDS: u32 = 3;
@@ -88,7 +88,7 @@ impl Exits {
     }
 
     /// Returns the warnings about loops, and about services without a running container after a failure.
-    pub fn warnings(&self, state: &State, facts: &ServiceFacts, now: Timestamp) -> Vec<String> {
+    pub fn warnings(&self, state: &State, facts: &ContainerFacts, now: Timestamp) -> Vec<String> {
         let mut warnings = Vec::new();
         let mut services = BTreeSet::new();
 
@@ -115,7 +115,7 @@ fn cause(run: &ContainerRun) -> String {
 }
 
 /// Returns whether no container runs for the services with a name.
-fn is_deserted(state: &State, facts: &ServiceFacts, name: &str) -> bool {
+fn is_deserted(state: &State, facts: &ContainerFacts, name: &str) -> bool {
     let named = state.services.values().filter(|service| service.name.eq_ignore_ascii_case(name.trim()));
     let mut backends =
         named.flat_map(|service| Candidates::of(state, service.network, facts, &BTreeSet::new()).backends(service));

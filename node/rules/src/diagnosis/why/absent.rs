@@ -13,12 +13,12 @@ use pontoon_proto::v1::{BackendState, Event, StepKind};
 use super::ends::Found;
 use super::hosts::{docker, stopped};
 use super::question::Called;
-use super::{FollowUp, Knowledge, Missing, Question, WalkStep};
+use super::{ClusterFacts, FollowUp, Missing, Question, WalkStep};
 
 /// Maximum number of edits between a misspelt name and the name that a cure suggests.
 const MAX_EDITS: usize = 2;
 
-impl Knowledge<'_> {
+impl ClusterFacts<'_> {
     /// Explains a name that no network has. `question_with` returns the question with another name.
     pub(super) fn unknown(&self, called: &Called, question_with: impl Fn(Called) -> Question) -> WalkStep {
         if let Some(other) = self.on_other_node(called) {

@@ -1,6 +1,6 @@
 //! Connections that leave the networks: from outside, to a host's port, and to the outside.
 //!
-//! [`Knowledge::caller`] finds who sends the probes, [`Knowledge::callee`] finds the address, and [`Knowledge::call`]
+//! [`ClusterFacts::caller`] finds who sends the probes, [`ClusterFacts::callee`] finds the address, and [`ClusterFacts::call`]
 //! finds the published port behind the address.
 
 mod published;
@@ -13,7 +13,7 @@ use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, Ste
 
 use self::published::Published;
 use super::probes::{self, Probing};
-use super::{End, Gathered, Knowledge, Question, Silence, WalkStep, Way, hosts, names, until_failure};
+use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names, until_failure};
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Station};
 
@@ -70,7 +70,7 @@ fn failure(kind: StepKind, evidence: String, cure: &str) -> WalkStep {
     WalkStep::failure(kind, evidence, cure)
 }
 
-impl Knowledge<'_> {
+impl ClusterFacts<'_> {
     /// Returns the client, if the question may be about an address outside the client's networks.
     pub fn caller(&self, question: &Question) -> Option<Caller> {
         let Ok(clients) = self.clients(question) else {
@@ -222,7 +222,7 @@ impl Knowledge<'_> {
     fn called_host_step(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
         match (caller, owner) {
             (_, Some(node)) if self.is_dead(node.id) => {
-                Some(hosts::silent(&node.name, Silence::Outage(Outage::HostDown), ""))
+                Some(hosts::silent(&node.name, NoAnswer::Outage(Outage::HostDown), ""))
             }
             (Caller::Outside, None) => {
                 let reason =
@@ -256,12 +256,12 @@ impl Call {
     }
 
     /// Returns the pairs of the called host and a backend, each with the questions for both ends.
-    pub fn backends(&self) -> Vec<(&Way, [EndQuestion; 2])> {
+    pub fn backends(&self) -> Vec<(&ContainerPair, [EndQuestion; 2])> {
         self.published.iter().flat_map(Published::questions).collect()
     }
 
     /// Returns the steps up to the first failure. `backends`: the answers to [`Self::backends`].
-    pub fn walk(&self, result: &Result<ProbeResult, Silence>, backends: &[[Gathered; 2]]) -> Vec<WalkStep> {
+    pub fn walk(&self, result: &Result<ProbeResult, NoAnswer>, backends: &[[EndAnswer; 2]]) -> Vec<WalkStep> {
         let works = result.as_ref().is_ok_and(probes::is_answered);
         let mut steps: Vec<WalkStep> = self.known.iter().map(|step| step.clone().tolerated(works)).collect();
         steps.extend(self.published.iter().flat_map(|published| published.steps(result.as_ref().ok(), backends)));

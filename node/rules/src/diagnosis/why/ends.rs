@@ -13,9 +13,9 @@ use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::hosts::stopped;
 use super::question::Called;
-use super::{CalledService, End, MAX_WAYS, Question, WalkStep, Way};
+use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep};
 use crate::containers::candidates::{Backend, Candidates};
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::workloads::on_all_networks;
 use crate::diagnosis::trace::TracePlan;
 use crate::features::dns::{Directory, OwnFacts};
@@ -24,13 +24,13 @@ use crate::features::policy::Policy;
 
 /// Everything that the asked node knows without a further question.
 #[derive(Debug, Clone, Copy)]
-pub struct Knowledge<'a> {
+pub struct ClusterFacts<'a> {
     /// State.
     pub state: &'a State,
     /// Names of the node's own containers.
     pub names: OwnFacts<'a>,
     /// Facts for services and policies.
-    pub services: &'a ServiceFacts,
+    pub services: &'a ContainerFacts,
     /// Endpoints of the node that have ended.
     pub ended: &'a BTreeSet<EndpointId>,
     /// Containers that have the movable addresses of the question now.
@@ -58,12 +58,12 @@ pub(super) struct EndpointPair<'a> {
     pub(super) service: Option<&'a VirtualService>,
 }
 
-/// Returns up to [`MAX_WAYS`] pairs of containers, each with a way for each address family, and the number of all
+/// Returns up to [`MAX_PAIRS`] pairs of containers, each once for each address family, and the number of all
 /// pairs.
 ///
 /// # Errors
 /// The failed step, if the state alone explains the failure.
-pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>, usize), WalkStep> {
+pub fn find_pairs(known: &ClusterFacts<'_>, question: &Question) -> Result<(Vec<Vec<ContainerPair>>, usize), WalkStep> {
     let pairs = known.endpoint_pairs(question)?;
 
     let mut expected = known.addresses(&question.to);
@@ -74,9 +74,9 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>
 
     let is_asked = |family: &Family| question.to.address.is_none_or(|to| Family::of(to) == *family);
     let mut tested = Vec::new();
-    for pair in pairs.iter().take(MAX_WAYS) {
+    for pair in pairs.iter().take(MAX_PAIRS) {
         let families = [Family::V4, Family::V6].into_iter().filter(is_asked);
-        let by_family: Vec<Way> =
+        let by_family: Vec<ContainerPair> =
             families.filter_map(|family| known.pair(question, *pair, family, &expected)).collect();
         if !by_family.is_empty() {
             tested.push(by_family);
@@ -89,7 +89,7 @@ pub fn ways(known: &Knowledge<'_>, question: &Question) -> Result<(Vec<Vec<Way>>
     Ok((tested, pairs.len()))
 }
 
-impl<'a> Knowledge<'a> {
+impl<'a> ClusterFacts<'a> {
     /// Returns the name of an endpoint's node.
     pub(super) fn node(&self, endpoint: &Endpoint) -> &'a str {
         self.state.nodes.get(&endpoint.node).map_or("?", |node| &node.name)
@@ -240,7 +240,7 @@ impl<'a> Knowledge<'a> {
         endpoints: EndpointPair<'_>,
         family: Family,
         expected: &[IpAddr],
-    ) -> Option<Way> {
+    ) -> Option<ContainerPair> {
         let EndpointPair { client, server, service } = endpoints;
         let network = self.state.networks.get(&server.network)?;
         let service = service.and_then(|service| self.called_service(service, family));
@@ -256,7 +256,7 @@ impl<'a> Knowledge<'a> {
             _ => server.address,
         };
 
-        let pair = Way {
+        let pair = ContainerPair {
             ends: [client, server],
             called,
             network: network.clone(),
@@ -266,7 +266,7 @@ impl<'a> Knowledge<'a> {
             tunnel: None,
             rivals: self.rivals(called),
         };
-        Some(Way { tunnel: TracePlan::of_tunnel(self.state, nodes, pair.is_encrypted()), ..pair })
+        Some(ContainerPair { tunnel: TracePlan::of_tunnel(self.state, nodes, pair.is_encrypted()), ..pair })
     }
 
     fn end(&self, endpoint: &Endpoint, family: Family) -> Option<End> {

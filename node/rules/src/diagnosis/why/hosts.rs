@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
 use super::engines::{is_in_loop, restart_loop};
-use super::{End, Gathered, Missing, PairFacts, Silence, WalkStep, Way};
+use super::{ContainerPair, End, EndAnswer, Missing, NoAnswer, PairFacts, WalkStep};
 use crate::cluster::hosts::Outage;
 
 /// Adds a command of Docker, if the container is Docker's.
@@ -34,14 +34,14 @@ fn inside(end: &End) -> Option<ShellCommand> {
 }
 
 /// Checks whether the daemons of both ends answer. Only the client's daemon can send the probe.
-pub(super) fn daemons(pair: &Way, answers: &[Gathered; 2], works: bool) -> WalkStep {
+pub(super) fn daemons(pair: &ContainerPair, answers: &[EndAnswer; 2], works: bool) -> WalkStep {
     let client = &pair.client().node;
     let server = &pair.server().node;
     let [client_answer, server_answer] = answers;
 
     match (client_answer, server_answer) {
-        (_, Err(silence @ Silence::Outage(Outage::HostDown))) if !works => silent(server, *silence, ""),
-        (Err(silence @ Silence::Outage(Outage::HostDown)), _) => silent(client, *silence, ""),
+        (_, Err(silence @ NoAnswer::Outage(Outage::HostDown))) if !works => silent(server, *silence, ""),
+        (Err(silence @ NoAnswer::Outage(Outage::HostDown)), _) => silent(client, *silence, ""),
         (Err(silence), _) => silent(client, *silence, "cannot test the connection: "),
         (_, Err(silence)) => silent(server, *silence, "").tolerated(works),
         _ if client == server => WalkStep::ok(StepKind::Host, format!("{client} answers")),
@@ -50,14 +50,14 @@ pub(super) fn daemons(pair: &Way, answers: &[Gathered; 2], works: bool) -> WalkS
 }
 
 /// Returns the step for a node without an answer. The evidence begins with `effect`.
-pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
+pub(super) fn silent(node: &str, silence: NoAnswer, effect: &str) -> WalkStep {
     let failure =
         |why: &str, cure: String| WalkStep::failure(StepKind::Host, format!("{effect}node {node} {why}"), cure);
 
     match silence {
-        Silence::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
-        Silence::Unexplained => failure("does not answer this node", format!("ask on {node}")),
-        Silence::Outage(outage) => {
+        NoAnswer::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
+        NoAnswer::Unexplained => failure("does not answer this node", format!("ask on {node}")),
+        NoAnswer::Outage(outage) => {
             let down = |cure| failure(&format!("is down: {}", outage.cause()), cure);
             match outage {
                 Outage::HostDown => down(format!("start the host of {node}, or repair its link")),
@@ -74,7 +74,7 @@ pub(super) fn silent(node: &str, silence: Silence, effect: &str) -> WalkStep {
 }
 
 /// Checks whether both containers run, and whether the server is healthy.
-pub(super) fn containers(pair: &Way, facts: PairFacts<'_>, works: bool) -> WalkStep {
+pub(super) fn containers(pair: &ContainerPair, facts: PairFacts<'_>, works: bool) -> WalkStep {
     let [client, server] = &pair.ends;
     let ends = [(client, facts.client), (server, facts.server)];
 

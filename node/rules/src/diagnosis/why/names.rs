@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ProbeResult, Resolution, StepKind};
 
 use super::probes::{self, Probing};
-use super::{End, PairFacts, Question, WalkStep, Way};
+use super::{ContainerPair, End, PairFacts, Question, WalkStep};
 use crate::features::movable::RIVALS_CURE;
 
 /// Address of the resolver in Docker's containers.
@@ -23,7 +23,7 @@ const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume
 
 /// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a
 /// reason.
-pub(super) fn of_server(question: &Question, pair: &Way, facts: PairFacts<'_>) -> WalkStep {
+pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
     let [client, server] = &pair.ends;
     let name = &question.to.name;
     if !pair.rivals.is_empty() {

@@ -8,7 +8,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::probes::{is_answered, is_lossy};
-use super::{FollowUp, PairFacts, Question, WalkStep, Way};
+use super::{ContainerPair, FollowUp, PairFacts, Question, WalkStep};
 use crate::diagnosis::doctor::UNTRACKED;
 
 /// Maximum number of other ports in a message.
@@ -20,7 +20,7 @@ fn path_tests(facts: PairFacts<'_>) -> Option<[&PathTest; 2]> {
 }
 
 /// Returns the steps of the tunnel and of its MTU. `result`: the connection's own probes.
-pub(super) fn between_hosts(pair: &Way, facts: PairFacts<'_>, result: Option<&ProbeResult>) -> Vec<WalkStep> {
+pub(super) fn between_hosts(pair: &ContainerPair, facts: PairFacts<'_>, result: Option<&ProbeResult>) -> Vec<WalkStep> {
     if !pair.crosses_hosts() {
         return Vec::new();
     }
@@ -40,7 +40,7 @@ pub(super) fn between_hosts(pair: &Way, facts: PairFacts<'_>, result: Option<&Pr
 }
 
 /// Checks whether each host receives the tunnel's packets from the other host.
-fn tunnel(pair: &Way, facts: PairFacts<'_>) -> WalkStep {
+fn tunnel(pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
     let Some([at_client, at_server]) = path_tests(facts) else {
         return WalkStep::untested(StepKind::Tunnel, "a host cannot send probes");
     };
@@ -67,7 +67,7 @@ fn tunnel(pair: &Way, facts: PairFacts<'_>) -> WalkStep {
 }
 
 /// Checks whether packets with the network's MTU cross the path, in both directions.
-fn path_mtu(pair: &Way, facts: PairFacts<'_>) -> WalkStep {
+fn path_mtu(pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
     let network = &pair.network;
     let largest = path_tests(facts).map_or(0, |[at_client, at_server]| at_client.largest.min(at_server.largest));
     if largest == 0 {
@@ -94,19 +94,19 @@ fn listening_sockets(facts: &EndFacts) -> impl Iterator<Item = SocketAddr> {
 }
 
 /// Returns whether a listening socket gets connections to the called address. A socket on `::` also gets IPv4.
-fn accepts(pair: &Way, socket: &SocketAddr) -> bool {
+fn accepts(pair: &ContainerPair, socket: &SocketAddr) -> bool {
     let covers_family = socket.is_ipv6() || pair.called.is_ipv4();
     socket.ip().to_canonical() == pair.called || socket.ip().is_unspecified() && covers_family
 }
 
 /// Returns the port of the server that the user has most likely meant.
-pub(super) fn nearest_port(pair: &Way, port: Port, facts: &EndFacts) -> Option<u16> {
+pub(super) fn nearest_port(pair: &ContainerPair, port: Port, facts: &EndFacts) -> Option<u16> {
     let reachable = listening_sockets(facts).filter(|socket| accepts(pair, socket));
     reachable.map(|socket| socket.port()).min_by_key(|other| other.abs_diff(port.number))
 }
 
 /// Checks whether the server listens on the port, at the called address. `facts`: the server's facts.
-pub(super) fn listener(question: &Question, pair: &Way, port: Port, facts: Option<&EndFacts>) -> WalkStep {
+pub(super) fn listener(question: &Question, pair: &ContainerPair, port: Port, facts: Option<&EndFacts>) -> WalkStep {
     let kind = StepKind::Listener;
     let server = pair.server();
     let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {}", server.node)) };

@@ -6,7 +6,7 @@ use pontoon_model::port::Port;
 use pontoon_model::service::Protocol;
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
 
-use super::{FollowUp, Question, WalkStep, Way};
+use super::{ContainerPair, FollowUp, Question, WalkStep};
 use crate::diagnosis::trace::{Stage, Station, TracePlan};
 
 /// Number of probes that measure the loss.
@@ -123,7 +123,7 @@ impl Probing {
 }
 
 /// Returns the step for the probes to the server, and then to its service.
-pub(super) fn of_pair(question: &Question, pair: &Way, results: &[ProbeResult]) -> WalkStep {
+pub(super) fn of_pair(question: &Question, pair: &ContainerPair, results: &[ProbeResult]) -> WalkStep {
     let [client, server] = &pair.ends;
     let Some(server_result) = results.first() else { return WalkStep::untested(StepKind::Probe, "not sent") };
     let direct = pair.probing(question);

@@ -16,7 +16,7 @@ use super::table::{ICMP, ICMPV6, TCP, UDP, VRRP};
 use super::{Identity, Policy};
 use crate::cluster::local::local_networks;
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::ALLOW_LABEL;
 
@@ -166,7 +166,7 @@ pub struct DropLog {
 
 impl DropLog {
     /// Follows the holders of the MACs. The log knows a removed container for some more seconds.
-    pub fn follow(&mut self, state: &State, me: NodeId, own: &ServiceFacts, now: Timestamp) {
+    pub fn follow(&mut self, state: &State, me: NodeId, own: &ContainerFacts, now: Timestamp) {
         self.holders.retain(|_, holder| now < holder.seen + NAMING_DELAY);
         self.totals.retain(|network, _| state.networks.contains_key(network));
 

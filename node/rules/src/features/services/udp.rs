@@ -9,10 +9,10 @@ use pontoon_model::state::State;
 use pontoon_model::virtual_service::VirtualService;
 
 use crate::containers::candidates::{Backend, Candidates};
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 
 /// Returns the running containers of node `me` to which a published UDP port leads.
-pub fn udp_backends(state: &State, me: NodeId, facts: &ServiceFacts) -> BTreeMap<EndpointId, Sandbox> {
+pub fn udp_backends(state: &State, me: NodeId, facts: &ContainerFacts) -> BTreeMap<EndpointId, Sandbox> {
     let mut found = BTreeMap::new();
     let mut candidates_by_network = BTreeMap::new();
 

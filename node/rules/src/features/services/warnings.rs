@@ -17,11 +17,11 @@ use super::projects::{mixture, port_refusal};
 use super::table::MAX_BACKENDS;
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::declarations::Warning;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::containers::workloads::describe;
 
 /// Returns the problems of all services. `is_partial`: the state has the containers of some networks only.
-pub fn warnings(state: &State, facts: &ServiceFacts, is_partial: bool) -> Vec<Warning> {
+pub fn warnings(state: &State, facts: &ContainerFacts, is_partial: bool) -> Vec<Warning> {
     let mut found = declarations(state).warnings;
 
     let networks: BTreeSet<NetworkId> = state.services.keys().map(|(network, _)| *network).collect();
@@ -168,7 +168,7 @@ pub fn check_name(state: &State, network: NetworkId, name: &str, selector: &Sele
     };
     let certain = Selector(selector.0.iter().filter(is_certain).cloned().collect());
 
-    let facts = ServiceFacts::default();
+    let facts = ContainerFacts::default();
     let candidates = Candidates::of(state, network, &facts, &BTreeSet::new());
 
     // The cluster has all labels of a container of `pontoon attach`, so the whole selector counts there.

@@ -9,7 +9,7 @@ use pontoon_model::policy::PolicyMode;
 
 use super::{Inputs, Part, Site};
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::dataplane::guard::{self, EndpointIdentity};
 use crate::dataplane::naming::vxlan_name;
 use crate::dataplane::nft::{Elements, Table};
@@ -84,7 +84,7 @@ impl Access {
 
 impl Inputs {
     /// Adds the elements of the networks, and the access of their endpoints.
-    pub(super) fn add_access(&mut self, site: &Site<'_>, facts: &ServiceFacts) {
+    pub(super) fn add_access(&mut self, site: &Site<'_>, facts: &ContainerFacts) {
         let can_police = site.facts.unpoliced.is_none();
         // All networks share the guard table, so their classes and grants need distinct numbers.
         let mut numbers = Numbers::default();
@@ -133,7 +133,7 @@ fn add_movable(
     part: &mut Part,
     site: &Site<'_>,
     network: &Network,
-    facts: &ServiceFacts,
+    facts: &ContainerFacts,
 ) -> BTreeMap<EndpointId, Vec<IpAddr>> {
     let mut allowed = BTreeMap::<_, Vec<_>>::new();
     // Computed at the first use, so that a network without movable addresses costs nothing.

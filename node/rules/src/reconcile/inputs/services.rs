@@ -14,7 +14,7 @@ use pontoon_proto::v1::BackendState;
 
 use super::{MIN_MTU_V6, Part, Site};
 use crate::containers::candidates::{Backend, Candidates};
-use crate::containers::facts::ServiceFacts;
+use crate::containers::facts::ContainerFacts;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::dataplane::observed::Forwarding6;
@@ -60,7 +60,7 @@ pub(super) fn has_routed_clients(link: &HostLink) -> bool {
 
 impl ServiceInputs {
     /// Derives the inputs, and adds the tables and the routes of the host to `host`.
-    pub(super) fn of(site: &Site<'_>, facts: &ServiceFacts, ending: &BTreeSet<EndpointId>, host: &mut Part) -> Self {
+    pub(super) fn of(site: &Site<'_>, facts: &ContainerFacts, ending: &BTreeSet<EndpointId>, host: &mut Part) -> Self {
         let state = site.state;
         let mut inputs = Self::default();
         let mut largest_service = 0;
@@ -141,7 +141,7 @@ impl ServiceInputs {
     }
 
     /// Adds the service tables of a host with links to `part`, and records the ports that the host serves.
-    fn add_host(&mut self, site: &Site<'_>, service_facts: &ServiceFacts, slots: usize, part: &mut Part) {
+    fn add_host(&mut self, site: &Site<'_>, service_facts: &ContainerFacts, slots: usize, part: &mut Part) {
         let Site { state, node, names, facts, .. } = *site;
 
         // Many hosts add their filters only after Docker's start, because a port of `-p` is closed until then.
@@ -296,7 +296,7 @@ fn pool(service: &VirtualService, backends: &[Backend<'_>]) -> Pool {
 }
 
 /// Returns whether this node's engine reports a running container with the endpoint.
-fn is_reported_by_engine(endpoint: &Endpoint, facts: &ServiceFacts) -> bool {
+fn is_reported_by_engine(endpoint: &Endpoint, facts: &ContainerFacts) -> bool {
     match (&facts.containers, &endpoint.engine_id) {
         (Some(containers), Some(id)) => containers.contains_key(id),
         _ => false,
@@ -319,7 +319,7 @@ fn add_link_routes(Site { state, node, names, .. }: &Site<'_>, ending: &BTreeSet
 }
 
 /// Returns the hosts whose clients get replies from a container: all hosts, or those that its fence admits.
-fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, facts: &ServiceFacts) -> Arc<[Ingress]> {
+fn admitted(hosts: &Arc<[Ingress]>, endpoint: &Endpoint, facts: &ContainerFacts) -> Arc<[Ingress]> {
     let is_among = |addresses: &[IpAddr], all: &BTreeSet<IpAddr>| addresses.iter().any(|address| all.contains(address));
 
     match facts.fences.iter().find(|fence| is_among(&endpoint.addresses, &fence.fenced)) {

@@ -9,7 +9,7 @@ use pontoon_model::virtual_service::PublishedPort;
 use pontoon_proto::v1::{ProbeResult, Resolution};
 
 use super::{Connection, DB, Fault, NET, add_service, endpoint};
-use crate::diagnosis::why::{Question, Silence, verdict, ways};
+use crate::diagnosis::why::{NoAnswer, Question, find_pairs, verdict};
 
 /// Publishes port 443 of node1 for port 5432 of `db`.
 fn published() -> Connection {
@@ -45,7 +45,7 @@ fn summary(connection: &Connection, words: &str, may_leave: bool) -> String {
     let found = connection.client.as_ref().ok().and_then(|facts| facts.resolution.as_ref());
 
     let call = connection.knowing(|known| {
-        let absent = ways(known, &question).unwrap_err();
+        let absent = find_pairs(known, &question).unwrap_err();
         let caller = known.caller(&question).ok_or(absent.clone())?;
         known.call(&question, &caller, known.callee(&question, &caller, found, absent)?, may_leave)
     });
@@ -77,7 +77,7 @@ fn each_fault_before_and_behind_a_published_port_has_its_step() {
     let cases: [(Fault, _); 9] = [
         (|c| c.client().probes[0].error = "address not available".into(), "has no free source port"),
         (|_| {}, "fails: no answer"),
-        (|c| c.client = Err(Silence::Older), "cannot test the connection: node node2 has an older daemon"),
+        (|c| c.client = Err(NoAnswer::Older), "cannot test the connection: node node2 has an older daemon"),
         (|c| c.state.host_links.values_mut().for_each(|link| link.taken = link.open.clone()), "another program"),
         (|c| c.db().state = EndpointState::Stopped, "has no ready backend"),
         (|c| c.server().paused = true, "db on node2 is paused"),

@@ -25,7 +25,7 @@ fn each_state_in_the_engine_has_its_evidence_and_its_command() {
         (on("net1"), "this node has not learnt of it", ""),
     ] {
         let connection = Connection { to: "api:80", ..Connection::working() };
-        let mut step = connection.ways().unwrap_err();
+        let mut step = connection.find_pairs().unwrap_err();
         let Some(FollowUp::Engines(missing)) = step.follow_up().cloned() else { panic!("{step:?}") };
         missing.explain(&mut step, &connection.state, &connection.question(), &run, "node2");
 

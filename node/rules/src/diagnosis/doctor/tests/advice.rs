@@ -20,7 +20,7 @@ fn a_clock_fails_from_a_skew_of_twelve_hours() {
 #[test]
 fn the_rules_of_docker_are_missing_if_neither_firewall_has_rules() {
     for (nftables, legacy, missing) in [(false, false, true), (true, false, false), (false, true, false)] {
-        let look = HostLook { docker_rules: nftables, legacy_filter: legacy.then(Vec::new), ..HostLook::default() };
+        let look = HostSurvey { docker_rules: nftables, legacy_filter: legacy.then(Vec::new), ..HostSurvey::default() };
         assert_eq!(docker_rules(&look).is_some(), missing, "{nftables} {legacy}");
     }
 }

@@ -11,7 +11,9 @@ use pontoon_proto::v1::{EndFacts, EndQuestion, ProbeResult, StepKind};
 use crate::diagnosis::trace::Stage;
 use crate::diagnosis::why::ends::EndpointPair;
 use crate::diagnosis::why::probes::is_answered;
-use crate::diagnosis::why::{Gathered, Knowledge, MAX_WAYS, PairFacts, Question, WalkStep, Way, hosts, packets};
+use crate::diagnosis::why::{
+    ClusterFacts, ContainerPair, EndAnswer, MAX_PAIRS, PairFacts, Question, WalkStep, hosts, packets,
+};
 use crate::features::services::{behind_port, port_refusal};
 
 /// A published port at one host.
@@ -24,12 +26,12 @@ pub(super) struct Published {
     /// The question for the service and the target port.
     inner: Question,
     /// The host's link, paired with each of the first ready backends.
-    pub(super) pairs: Vec<Way>,
+    pub(super) pairs: Vec<ContainerPair>,
     /// True if the pairs have all ready backends.
     is_complete: bool,
 }
 
-impl Knowledge<'_> {
+impl ClusterFacts<'_> {
     /// Returns the service behind a port. `None`: no service publishes the port.
     pub(super) fn published(&self, question: &Question, node: &Node, address: IpAddr, port: Port) -> Option<Published> {
         // If several services publish the port, a service that has selected this node comes first.
@@ -80,12 +82,12 @@ impl Knowledge<'_> {
             ),
         };
 
-        let pairs: Vec<Way> = match link.and_then(|link| self.state.endpoints.get(&link.endpoint)) {
+        let pairs: Vec<ContainerPair> = match link.and_then(|link| self.state.endpoints.get(&link.endpoint)) {
             Some(client) if !step.fails() => ready
                 .iter()
                 .map(|backend| EndpointPair { client, server: backend.endpoint, service: None })
                 .filter_map(|endpoints| self.pair(&inner, endpoints, family, &[]))
-                .take(MAX_WAYS)
+                .take(MAX_PAIRS)
                 .collect(),
             _ => Vec::new(),
         };
@@ -109,13 +111,13 @@ impl Published {
     }
 
     /// Returns each pair with its questions. The link itself may open no connection, so the questions have no probes.
-    pub(super) fn questions(&self) -> impl Iterator<Item = (&Way, [EndQuestion; 2])> {
+    pub(super) fn questions(&self) -> impl Iterator<Item = (&ContainerPair, [EndQuestion; 2])> {
         let passive = |question| EndQuestion { probed: Vec::new(), name: String::new(), excused: false, ..question };
         self.pairs.iter().map(move |pair| (pair, pair.questions(&self.inner).map(passive)))
     }
 
     /// Returns the step of the service, and the steps of its worst backend.
-    pub(super) fn steps(&self, result: Option<&ProbeResult>, backends: &[[Gathered; 2]]) -> Vec<WalkStep> {
+    pub(super) fn steps(&self, result: Option<&ProbeResult>, backends: &[[EndAnswer; 2]]) -> Vec<WalkStep> {
         // Of several backends, one can fail while the others answer.
         let is_clean = |result: &ProbeResult| self.pairs.len() == 1 || result.lost + result.refused == 0;
         let works = result.is_some_and(|result| is_answered(result) && is_clean(result));
@@ -133,7 +135,7 @@ impl Published {
     /// Returns the steps from the host's link to one backend.
     fn backend_steps(
         &self,
-        pair: &Way,
+        pair: &ContainerPair,
         facts: PairFacts<'_>,
         result: Option<&ProbeResult>,
         works: bool,
@@ -147,7 +149,7 @@ impl Published {
 
     /// Returns the step of a backend's listener. If the server has another port, the cure is another target, and not
     /// another question.
-    fn listener(&self, pair: &Way, facts: Option<&EndFacts>) -> WalkStep {
+    fn listener(&self, pair: &ContainerPair, facts: Option<&EndFacts>) -> WalkStep {
         let PublishedPort { port, target, declared, ref nodes, ref addresses } = self.port;
         let target = Port { number: target, ..port };
         let step = packets::listener(&self.inner, pair, target, facts);
