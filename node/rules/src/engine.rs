@@ -7,12 +7,12 @@ use std::net::IpAddr;
 use ipnet::IpNet;
 use pontoon_model::MAX_COMMAND_BYTES;
 use pontoon_model::command::{AS_WRITTEN, Command, HEALTH};
+use pontoon_model::container::HealthAndPorts;
 use pontoon_model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{
     Endpoint, EngineContainer, EngineNetwork, EngineSpec, Labels, Lease, LeaseState, Network, Subnet,
 };
 use pontoon_model::owner::Owner;
-use pontoon_model::service::HealthAndPorts;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 

@@ -3,12 +3,12 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId};
 use pontoon_model::object::{Endpoint, EndpointState, Labels, NodeState};
 use pontoon_model::selector::{Selector, Term};
-use pontoon_model::service::Health;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::compose;

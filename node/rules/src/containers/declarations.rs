@@ -5,8 +5,8 @@ use std::time::Duration;
 use pontoon_model::command::Command;
 use pontoon_model::id::ServiceId;
 use pontoon_model::object::Endpoint;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 
 use super::workloads::describe;
 

@@ -5,10 +5,10 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use ipnet::IpNet;
+use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::Sandbox;
 use pontoon_model::port::Port;
-use pontoon_model::service::Health;
 
 use super::labels::limits;
 use super::labels::values::ContainerLabels;

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use pontoon_model::container::HealthAndPorts;
 use pontoon_model::id::{ClusterId, NetworkId};
 use pontoon_model::object::{EngineSpec, Family, Labels};
-use pontoon_model::service::HealthAndPorts;
 use pontoon_model::state::State;
 
 use super::labels::values::ContainerLabels;

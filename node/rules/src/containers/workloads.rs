@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_model::workload::Workload;
 
 use super::compose;

@@ -8,7 +8,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use pontoon_model::id::Mac;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
 
 use super::place::Place;
 

@@ -1,7 +1,7 @@
 //! Health of containers that outlive their engine.
 
+use pontoon_model::container::Health;
 use pontoon_model::id::NodeId;
-use pontoon_model::service::Health;
 use pontoon_model::state::State;
 
 use crate::containers::seen::{SeenContainer, SeenEngine};
@@ -40,8 +40,8 @@ fn endpoint_ids(container: &SeenContainer) -> impl Iterator<Item = &str> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_model::container::Health::{Healthy, Starting, Unhealthy};
     use pontoon_model::id::EndpointId;
-    use pontoon_model::service::Health::{Healthy, Starting, Unhealthy};
 
     use super::*;
     use crate::containers::seen::SeenAttachment;

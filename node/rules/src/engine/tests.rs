@@ -427,7 +427,7 @@ fn health_is_reported_once_all_nodes_support_health() {
     world.reported(world.me, &web, "w", &["c1"]);
     world.runs(world.me, &web, "c1");
     let mut sick = container("c1", &[("w", "c1-ep")]);
-    sick.service.health = Some(pontoon_model::service::Health::Unhealthy);
+    sick.service.health = Some(pontoon_model::container::Health::Unhealthy);
     for (level, steps) in [(HEALTH - 1, 0), (HEALTH, 1)] {
         world.state.cluster.as_mut().unwrap().feature_level = level;
         assert_eq!(world.planned(vec![of_cluster("w", &web)], vec![sick.clone()]).steps.len(), steps);

@@ -8,13 +8,14 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::movable::MovableAddress;
 use pontoon_model::object::{Endpoint, Family, Network, NodeState};
 use pontoon_model::owner::Owner;
-use pontoon_model::service::{Health, Protocol};
+use pontoon_model::port::Protocol;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 pub use self::fence::Fences;

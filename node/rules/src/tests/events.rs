@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use pontoon_model::container::Health;
 use pontoon_model::id::{NetworkId, RaftId, ServiceId};
 use pontoon_model::object::NodeState;
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
-use pontoon_model::service::Health;
 use pontoon_model::state::ObjectKey;
 use pontoon_model::time::Timestamp;
 use pontoon_proto::v1::{ContainerRun, Event, EventFilter, Level};

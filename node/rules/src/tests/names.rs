@@ -1,8 +1,9 @@
 //! Tests of the names of containers.
 
+use pontoon_model::container::{Health, HealthAndPorts};
 use pontoon_model::id::{Epoch, NetworkId};
 use pontoon_model::object::{Lease, LeaseState, NodeState};
-use pontoon_model::service::{Health, HealthAndPorts, Protocol};
+use pontoon_model::port::Protocol;
 
 use super::*;
 use crate::features::dns::{Directory, addresses, aliases, placed};

@@ -1,12 +1,12 @@
 //! Backends, and the objects of services in the kernel.
 
+use pontoon_model::container::Health;
 use pontoon_model::host_link::{Exposure, HostLink};
 use pontoon_model::id::{NetworkId, ServiceId};
 use pontoon_model::object::{NodeState, Placement, Sandbox};
 use pontoon_model::selector::{Selector, Term};
-use pontoon_model::service::Health;
+use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::time::Timestamp;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_model::workload::Workload;
 use pontoon_proto::v1::BackendState::{self, *};
 

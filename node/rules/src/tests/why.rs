@@ -4,10 +4,10 @@ mod calls;
 mod engines;
 mod traces;
 
+use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId};
 use pontoon_model::object::{Endpoint, EndpointState};
 use pontoon_model::policy::PolicyMode;
-use pontoon_model::service::Health;
 use pontoon_model::state::State;
 use pontoon_proto::v1::{EndFacts, EndQuestion, Level, PathTest, ProbeResult, Resolution, StepKind, WhyResponse};
 

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use pontoon_model::container::HealthAndPorts;
 use pontoon_model::object::{Endpoint, Labels};
-use pontoon_model::service::HealthAndPorts;
 use pontoon_proto::value::trimmed;
 
 use crate::containers::labels::keys::{KeyPlace, PREFIX, is_empty_by_mistake, is_meant_for_pontoon};

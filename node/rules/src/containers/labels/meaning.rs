@@ -5,8 +5,8 @@ use pontoon_model::object::Labels;
 use pontoon_model::port::PortMapping;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::Selector;
+use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_model::workload::Workload;
 
 use super::keys::{ALLOW_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};

@@ -5,11 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::command::PlaceEndpoint;
+use pontoon_model::container::{Health, HealthAndPorts};
 use pontoon_model::id::{EndpointId, Epoch, Mac};
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::report::Row;
-use pontoon_model::service::{Health, HealthAndPorts};
 use pontoon_model::workload::Workload;
 
 use super::request::Basis;

@@ -5,8 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::id::EndpointId;
 use pontoon_model::object::Endpoint;
-use pontoon_model::port::{Port, PortMapping};
-use pontoon_model::service::Protocol;
+use pontoon_model::port::{Port, PortMapping, Protocol};
 use pontoon_model::state::State;
 use pontoon_proto::v1::SocketCount;
 

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId};
 use pontoon_model::object::Endpoint;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::{Connection, ConnectionSample, ListDropsResponse, Party, PolicyMode, SocketCount, Talker};
 
 use super::count::is_on;

@@ -9,8 +9,8 @@ use std::net::{IpAddr, SocketAddr};
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Family;
 use pontoon_model::port::Port;
+use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::ProbeResult;
 

@@ -5,10 +5,10 @@ use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::mem;
 use std::net::IpAddr;
 
+use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId, ServiceId};
-use pontoon_model::service::Health;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::ObjectKey;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::v1::{BackendState, Event, Level};
 
 use super::hosts::KnownHosts;

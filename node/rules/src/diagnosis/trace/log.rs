@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
 use pontoon_proto::v1::Sighting;
 
 use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, ip_protocol};

@@ -2,8 +2,7 @@
 
 use std::net::SocketAddr;
 
-use pontoon_model::port::Port;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::TraceRequest;
 
 use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, TAG_PORTS, ip_protocol};

@@ -5,8 +5,8 @@ use std::net::IpAddr;
 use pontoon_model::id::NetworkId;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::owner::Owner;
+use pontoon_model::service::VirtualService;
 use pontoon_model::time::Timestamp;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, Event, StepKind};
 

@@ -6,8 +6,8 @@ use std::net::IpAddr;
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, Family, Network};
 use pontoon_model::policy::{PolicyMode, Traffic};
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 

@@ -1,9 +1,9 @@
 //! The steps of daemons, containers and kernels.
 
+use pontoon_model::container::Health;
 use pontoon_model::id::Mac;
 use pontoon_model::object::Endpoint;
 use pontoon_model::owner::Owner;
-use pontoon_model::service::Health;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 

@@ -2,8 +2,7 @@
 
 use std::net::{IpAddr, Ipv4Addr};
 
-use pontoon_model::port::Port;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ProbeResult, Resolution, StepKind};
 

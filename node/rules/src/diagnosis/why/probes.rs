@@ -2,8 +2,7 @@
 
 use std::net::IpAddr;
 
-use pontoon_model::port::Port;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
 
 use super::{ContainerPair, FollowUp, Question, WalkStep};

@@ -3,9 +3,8 @@
 use std::fmt;
 use std::net::IpAddr;
 
-use pontoon_model::port::Port;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_model::rejection::{Reason, Rejection};
-use pontoon_model::service::Protocol;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value;
 

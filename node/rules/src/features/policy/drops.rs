@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::policy::Traffic;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
 use pontoon_model::state::State;
 use pontoon_model::time::{Timestamp, millis};
 use pontoon_proto::v1;

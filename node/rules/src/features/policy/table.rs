@@ -68,7 +68,7 @@ use std::time::Duration;
 
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::policy::{PolicyMode, Traffic};
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
 
 use super::classes::{Classes, Compiled, HOST_BIT};
 use crate::dataplane::guard::{GROUP_FRAME, HOST_PRIORITY};

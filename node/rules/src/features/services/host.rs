@@ -25,11 +25,10 @@ use ipnet::IpNet;
 use pontoon_model::host_link::Exposure;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Family, Network};
-use pontoon_model::port::Port;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_model::rejection::{Reason, Rejection};
-use pontoon_model::service::Protocol;
+use pontoon_model::service::PublishedPort;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::PublishedPort;
 use pontoon_proto::HOST_DNS_PORT;
 
 use super::client::{Pools, pools_of};

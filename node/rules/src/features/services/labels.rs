@@ -10,8 +10,8 @@ use pontoon_model::id::NetworkId;
 use pontoon_model::object::{Endpoint, Labels};
 use pontoon_model::port::Port;
 use pontoon_model::selector::{Selector, Term};
+use pontoon_model::service::{CreateService, RemoveService, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{CreateService, RemoveService, VirtualService};
 use pontoon_proto::ShellCommand;
 
 use self::ports::Wish;

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 
 use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::port::PortMapping;
+use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::trimmed;
 

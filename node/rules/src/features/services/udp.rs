@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::Sandbox;
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
+use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::VirtualService;
 
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ContainerFacts;

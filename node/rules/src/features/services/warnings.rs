@@ -8,8 +8,8 @@ use pontoon_model::object::{Endpoint, Node};
 use pontoon_model::port::{Port, PortMapping};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
+use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{PublishedPort, VirtualService};
 use pontoon_proto::ShellCommand;
 
 use super::labels::declarations;

@@ -7,9 +7,8 @@ use std::sync::Arc;
 use pontoon_model::host_link::HostLink;
 use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
 use pontoon_model::object::{Endpoint, Family, Network, Sandbox};
-use pontoon_model::port::Port;
-use pontoon_model::service::Protocol;
-use pontoon_model::virtual_service::VirtualService;
+use pontoon_model::port::{Port, Protocol};
+use pontoon_model::service::VirtualService;
 use pontoon_proto::v1::BackendState;
 
 use super::{MIN_MTU_V6, Part, Site};

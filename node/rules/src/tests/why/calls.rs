@@ -5,7 +5,7 @@ use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::EndpointState;
 use pontoon_model::port::HostAddresses;
 use pontoon_model::selector::Selector;
-use pontoon_model::virtual_service::PublishedPort;
+use pontoon_model::service::PublishedPort;
 use pontoon_proto::v1::{ProbeResult, Resolution};
 
 use super::{Connection, DB, Fault, NET, add_service, endpoint};

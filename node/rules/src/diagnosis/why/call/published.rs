@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use pontoon_model::object::{Family, Node};
 use pontoon_model::port::Port;
-use pontoon_model::virtual_service::PublishedPort;
+use pontoon_model::service::PublishedPort;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, EndQuestion, ProbeResult, StepKind};
 

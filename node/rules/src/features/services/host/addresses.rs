@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use pontoon_model::object::Family;
-use pontoon_model::virtual_service::PublishedPort;
+use pontoon_model::service::PublishedPort;
 
 use crate::dataplane::nft::{Set, Table, Type, Value};
 use crate::features::services::table::Dialect;

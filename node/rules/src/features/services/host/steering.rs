@@ -8,7 +8,7 @@
 //! own packet ─► steer_own ─► (NAT, routing) ─► unmark_own ─► (other filters)
 //! ```
 
-use pontoon_model::service::Protocol;
+use pontoon_model::port::Protocol;
 
 use crate::dataplane::nft::{Set, Type};
 use crate::dataplane::object::LinkRoute;

@@ -7,8 +7,8 @@ use pontoon_model::command::Command;
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
 use pontoon_model::port::{HostAddresses, Port};
+use pontoon_model::service::{PublishPorts, PublishedPort, UnpublishPorts, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::virtual_service::{PublishPorts, PublishedPort, UnpublishPorts, VirtualService};
 use pontoon_proto::ShellCommand;
 
 use crate::containers::declarations::Declarations;
