@@ -1,6 +1,8 @@
 //! Tests for the rules of this repository. Each rule is a function from the repository's files to a list of violations.
 //! Another test for every rule checks that the rule finds a violation.
 
+#[path = "tidy/circles.rs"]
+mod circles;
 #[path = "tidy/commands.rs"]
 mod commands;
 #[path = "tidy/crates.rs"]
@@ -13,10 +15,14 @@ mod english;
 mod files;
 #[path = "tidy/floors.rs"]
 mod floors;
+#[path = "tidy/imports.rs"]
+mod imports;
 #[path = "tidy/length.rs"]
 mod length;
 #[path = "tidy/old_paths.rs"]
 mod old_paths;
+#[path = "tidy/released_rules.rs"]
+mod released_rules;
 #[path = "tidy/security.rs"]
 mod security;
 #[path = "tidy/words.rs"]

@@ -1,7 +1,7 @@
 // The fast path: forwards frames between containers and VXLAN devices past the bridge (docs/decisions/fast-path.md).
 //
 // The programs run at the tc ingress of the ports of the overlay bridges. They forward only frames that the guard table
-// would accept (node/rules/src/guard.rs). All other frames continue to the guard table and the bridge.
+// would accept (node/rules/src/dataplane/guard.rs). All other frames continue to the guard table and the bridge.
 // On a network with a policy, they forward only flows that the guard table has just passed (docs/decisions/policy.md).
 //
 // `make bpf` compiles this file to forward.o. The licence is the project's, MIT OR Apache-2.0: the programs call no
@@ -31,7 +31,7 @@
 #define VERDICT_LIFE 100000000
 // Value of `tc_index` in a frame that has skipped the guard table.
 #define SKIPPED 0x5054
-// HOST_PRIORITY of node/rules/src/guard.rs.
+// HOST_PRIORITY of node/rules/src/dataplane/guard.rs.
 #define HOST_PRIORITY 0x50540001
 
 static void *(*map_lookup)(void *map, const void *key) = (void *)BPF_FUNC_map_lookup_elem;
@@ -82,7 +82,7 @@ struct map {
 
 // Ports by interface index.
 struct map PORTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(__u32), sizeof(struct port), 16384, BPF_F_NO_PREALLOC};
-// Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/rules/src/fast_path.rs.
+// Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/rules/src/dataplane/fast_path.rs.
 struct map SHORTCUTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(struct station), sizeof(struct shortcut), 32768,
                                     BPF_F_NO_PREALLOC};
 // Time at which the guard table has last passed a frame of each flow.

@@ -1,14 +1,16 @@
-//! Layers of the crates `node` and `store`, from top to bottom. A module may import only from its own layer or from
+//! Layers of the crates `node`, `node/rules` and `store`, from top to bottom. A module may import only from its own layer or from
 //! lower layers.
 
-use crate::files::{Tree, code};
+use crate::files::Tree;
+use crate::imports::modules;
 use crate::{expect_found, expect_none};
 
-/// Files above all layers.
-const ROOF: [&str; 3] = ["lib", "main", "compat"];
+/// Modules above all layers, beside the root of the crate. No layer may import them.
+const ROOF: [&str; 2] = ["main", "compat"];
 
 /// Source folders with their layers, from top to bottom. A layer is a folder or a file.
-const HOUSES: [(&str, &[&str]); 2] = [
+const HOUSES: [(&str, &[&str]); 3] = [
+    ("node/rules/src/", &["diagnosis", "reconcile", "engine", "features", "dataplane", "containers", "cluster"]),
     (
         "node/src/",
         &[
@@ -62,38 +64,58 @@ const SIMULATED_LINK: &str = "store/src/rt/sim/link.rs";
 
 fn upward(tree: &Tree) -> Vec<String> {
     let mut offences = Vec::new();
-    for (path, text) in tree.ending(".rs").filter(|(path, _)| *path != SIMULATED_LINK) {
-        let inside = |(folder, rooms): &(&str, &'static [&str])| Some((path.strip_prefix(folder)?, *rooms));
-        let Some((inside, rooms)) = HOUSES.iter().find_map(inside) else { continue };
-        let room = inside.split(['/', '.']).next().unwrap_or_default();
-        if ROOF.contains(&room) || inside.contains("tests") {
-            continue;
+
+    for (folder, rooms) in HOUSES {
+        let floor_of = |room: &str| ROOF.iter().chain(rooms).position(|known| *known == room);
+
+        for (path, module) in modules(tree, folder) {
+            let file = module.file;
+            let Some(room) = path.first() else { continue };
+            if ROOF.contains(&room.as_str()) || file == SIMULATED_LINK {
+                continue;
+            }
+            let Some(floor) = floor_of(room) else {
+                offences.push(format!("{file}: {room} has no floor in tests/tidy/floors.rs"));
+                continue;
+            };
+
+            for other in module.imports.iter().filter_map(|import| import.first()) {
+                if floor_of(other).is_some_and(|other| other < floor) {
+                    offences.push(format!("{file}: {other} is above {room}"));
+                }
+            }
         }
-        let floor_of = |room: &str| rooms.iter().position(|known| *known == room);
-        let Some(floor) = floor_of(room) else {
-            offences.push(format!("{path}: {room} has no floor in tests/tidy/floors.rs"));
-            continue;
-        };
-        let code = code(text);
-        let program = code.split("#[cfg(test)]\nmod tests").next().unwrap_or_default();
-        let higher = imports(program).into_iter().filter(|other| floor_of(other).is_some_and(|other| other < floor));
-        offences.extend(higher.map(|other| format!("{path}: {other} is above {room}")));
     }
     offences
 }
 
-/// Returns the modules that a file refers to with `crate::`.
-fn imports(code: &str) -> Vec<&str> {
-    let is_end = |c: char| !c.is_alphanumeric() && c != '_';
-    let mut rooms = Vec::new();
-    for (at, found) in code.match_indices("crate::") {
-        let rest = &code[at + found.len()..];
-        let names = rest.strip_prefix('{').map_or(rest, |list| list.split('}').next().unwrap_or_default());
-        let listed = if rest.starts_with('{') { usize::MAX } else { 1 };
-        rooms.extend(names.split(',').take(listed).filter_map(|name| name.trim().split(is_end).next()));
+/// Returns the live code that reaches the rules by a path of an earlier release. `compat` provides these paths.
+fn by_old_path(tree: &Tree) -> Vec<String> {
+    let (folder, rooms) = HOUSES[0];
+    let mut offences = Vec::new();
+
+    for (path, module) in modules(tree, folder) {
+        let is_live = path.first().is_some_and(|room| room != "compat");
+        for first in module.imports.iter().filter_map(|import| import.first()) {
+            if is_live && first != "compat" && !rooms.contains(&first.as_str()) {
+                offences.push(format!("{}: crate::{first} is a path of an earlier release", module.file));
+            }
+        }
     }
-    rooms.retain(|room| !room.is_empty());
-    rooms
+    offences
+}
+
+#[test]
+fn the_rules_use_no_old_path() {
+    expect_none(&by_old_path(&Tree::read()));
+
+    let file = "node/rules/src/features/a.rs";
+    expect_found(by_old_path, (file, "use crate::guard::table;"), (file, "use crate::dataplane::guard::table;"));
+    expect_found(
+        upward,
+        (file, "use crate::compat::guard;"),
+        ("node/rules/src/compat/a.rs", "use crate::compat::guard;"),
+    );
 }
 
 #[test]

@@ -17,6 +17,10 @@ fn renamed_items_keep_their_old_paths() {
         model::object::Route = model::object::HostRoute;
         model::object::Written = model::object::EngineSpec;
         model::service::Service = model::service::HealthAndPorts;
+        model::service::Health = model::container::Health;
+        model::service::HealthAndPorts = model::container::HealthAndPorts;
+        model::service::Protocol = model::port::Protocol;
+        model::virtual_service::VirtualService = model::service::VirtualService;
         pontoon_store::Level = pontoon_store::DiskLevel;
         pontoon_store::Peer = pontoon_store::RaftPeer;
         pontoon_store::Standing = pontoon_store::RollbackStatus;
