@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use pontoon_rules::containers::table::Start;
 use pontoon_rules::engine::{Chosen, chosen};
-use pontoon_rules::features::preflight::check_port;
 use pontoon_rules::features::multicast;
 use pontoon_rules::features::policy::needs_rules;
+use pontoon_rules::features::preflight::check_port;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::id::{Mac, NetworkId};
 use pontoon_store::model::object::Endpoint;

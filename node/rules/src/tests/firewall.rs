@@ -5,8 +5,8 @@ use pontoon_model::log_index::LogIndex;
 use super::*;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::guard::socket_table;
-use crate::guard::{Set, guard};
 use crate::dataplane::probe;
+use crate::guard::{Set, guard};
 
 /// Returns the keys of all objects except the objects of the probe network.
 fn without_probes(desired: &Desired) -> Vec<&Key> {

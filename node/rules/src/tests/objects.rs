@@ -2,8 +2,8 @@
 
 use super::*;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
-use crate::guard::{Set, guard};
 use crate::dataplane::probe;
+use crate::guard::{Set, guard};
 
 fn want_on(facts: &HostFacts) -> Desired {
     desired(&small_state(), ME, &KernelNames::default(), facts)
