@@ -4,7 +4,7 @@
 //! - [`config`], [`identity`]: options, their manual pages, and the data folder
 //! - [`daemon`], [`lifecycle`], [`member`]: the daemon, its way into and out of a cluster, and its work as a member
 //! - [`serve`], [`api`]: listeners and the admin API
-//! - [`plan`]: pure functions that compute the desired kernel configuration and the steps towards it
+//! - [`plan`]: the crate `pontoon_rules` in node/rules, with the pure decisions of a node
 //! - [`kernel`]: all access to the kernel
 //! - [`reconcile`]: loop that applies the plan to the kernel
 //! - `docker`: Docker plugin, and synchronisation of networks and endpoints with the engine

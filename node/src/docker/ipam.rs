@@ -107,7 +107,7 @@ fn needs_no_claim(daemon: &Daemon, member: &Member, cidr: IpNet) -> bool {
     daemon.engine.networks.creating(cidr).is_some()
 }
 
-/// Claims a subnet through the log.
+/// Claims a subnet through the log. Also succeeds if another engine creates a network with the requested subnet.
 async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<IpNet, DaemonError> {
     // Report the current routes first. The engine would reject a subnet that overlaps a route, and request another
     // subnet.
@@ -116,6 +116,7 @@ async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<
     let cidr = wanted.cidr;
     match member.propose(Command::ClaimSubnet(wanted), None).await {
         Ok(Outcome::Claim(claim)) => {
+            // The cluster has chosen the subnet if the request names none, or only a size, such as `0.0.0.0/26`.
             daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none_or(is_size));
             Ok(claim.cidr)
         }

@@ -275,6 +275,7 @@ impl Linux {
         });
 
         for (family, ifname) in self.opened.iter().cloned().chain(wanted) {
+            // An interface with the name of our gateway bridge may belong to another program.
             let is_foreign_gateway = ifname == self.names.gateway && !collector.has_gateway();
             if !is_foreign_gateway && sysctl::forwards(family, &ifname)? {
                 collector.insert(Object::Forwarding(Forwarding { family, ifname }));

@@ -67,9 +67,9 @@ async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> R
     let store = open(daemon, &mut data, member, membership).await?;
 
     member.end_work().await;
-    let changed = background::start(daemon, membership, store, member.carried_state())?;
-    daemon.set_member(Some(changed.clone()));
-    follow(daemon, &changed);
+    let new_member = background::start(daemon, membership, store, member.carried_state())?;
+    daemon.set_member(Some(new_member.clone()));
+    follow(daemon, &new_member);
     info!(
         raft_id = %membership.raft_id,
         observer = membership.observer,

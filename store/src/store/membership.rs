@@ -1,4 +1,10 @@
 //! Members and voters: changes of the membership, and the health of the quorum.
+//!
+//! - `presence`: marks the nodes ready, or down after `down_after` of `raft/settings.rs`
+//! - `quorum`, `voter_probe`: silent voters, and their successors
+//! - `upkeep`, `removal`: the leader's changes of the membership
+//! - `own`, `handover`: this node's place in the membership, and the handover of the only vote
+//! - `reachability`: tests of this node's own address
 
 pub(super) mod handover;
 pub(super) mod own;

@@ -294,6 +294,7 @@ impl fmt::Display for Value {
             Self::Address(address) => address.fmt(f),
             Self::Port(port) => port.fmt(f),
             Self::Mark(number) | Self::Word(number) => number.fmt(f),
+            // Slots and classes have the type of a priority, which nft writes as hexadecimal `major:minor`.
             Self::Slot(slot) => write!(f, "0:{slot:x}"),
             Self::Class(class) => write!(f, "\"{:x}:{:x}\"", class >> 16, class & 0xffff),
             Self::Protocol(number) => number.fmt(f),

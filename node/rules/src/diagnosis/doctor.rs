@@ -1,5 +1,13 @@
 //! Checks of `pontoon doctor`. Each check is a function that turns observations of this host and its cluster into
-//! findings. The caller collects the observations.
+//! findings. The daemon's `api/doctor.rs` collects the observations, and calls the checks.
+//!
+//! - `host`, `ports`, `firewall`: the kernel's features, forwarding, ports, and the commands for a firewall
+//! - `site`, `network`, `address`: pools, routes and addresses, and the limits of the kernel
+//! - `engine`: Docker and its driver
+//! - `cluster`, `loops`: the quorum, the peers, the clocks, and the daemon's tasks
+//! - `vxlan`, `encryption`, `path`, `speed`: the paths to the other hosts
+//!
+//! [`Overflows`](crate::features::services::Overflows) warns of full connection tracking.
 
 mod address;
 mod cluster;

@@ -24,7 +24,7 @@ async fn announce(member: &Member, names: &KernelNames) {
         seen_passes = status.borrow().passes;
         let frames = macs.follow(&member.state(), member.node());
 
-        // The VXLAN device must no longer answer with the old MAC.
+        // Wait for a pass over the latest state, so that the VXLAN device no longer answers with the old MAC.
         if frames.is_empty() || member.reconciler.pass_for([]).await.is_err() {
             continue;
         }

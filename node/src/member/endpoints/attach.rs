@@ -347,8 +347,8 @@ pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]
     Ok(())
 }
 
-/// Releases the leases of an endpoint, or reserves them if the endpoint belongs to a container of an engine. Succeeds
-/// if the endpoint has already ended.
+/// Ends an endpoint. An engine's spare, or its endpoint with a known container, is stopped and keeps its leases. Any
+/// other endpoint is removed. Succeeds if the endpoint has already ended.
 async fn release(
     deadline: Instant,
     member: &Member,
