@@ -84,6 +84,7 @@ fn a_rule_for_the_user_of_the_client_counts(cluster: &mut Cluster) -> Result<()>
     cluster.engine(0).netns("mesh")?.run("iptables", &Vec::from_iter(to_sidecar.split(' ')))?;
     let step = blames(cluster, 2, "mesh db:81", ("failure probe", "a connection of user 1000 to db on h2 fails"))?;
     ensure!(step["evidence"].to_string().contains("chain ip nat OUTPUT"), "{step}");
+    ensure!(step["cure"].to_string().contains("start the program, or remove the rule"), "{step}");
     Ok(())
 }
 

@@ -313,6 +313,10 @@ impl Gap<'_> {
         let route = format!("a wrong route or routing rule leads {destination} to {interface}");
 
         let guess = match station.container {
+            _ if !translator.is_empty() && interface == "lo" => {
+                "that NAT rule leads to a local program, such as a proxy: start the program, or remove the rule"
+                    .to_owned()
+            }
             _ if !translator.is_empty() => format!("that NAT rule is outdated, its target is silent, or {route}"),
             Some(_) => "check the container's neighbours and queues, with ip neigh and tc qdisc".to_owned(),
             None if stays_on_host => format!("{route}, or a filter of tc drops them"),
