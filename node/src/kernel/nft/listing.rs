@@ -183,7 +183,7 @@ pub(super) fn key_of(element: &[u8]) -> Vec<u8> {
     nested(element, &[NFTA_SET_ELEM_KEY, NFTA_DATA_VALUE]).unwrap_or_default().to_vec()
 }
 
-/// Returns the value in the attributes of a map's element, in the form of [`bytes`].
+/// Returns the value in the attributes of a map's element, in the form of [`bytes()`].
 fn value_of(element: &[u8]) -> Option<Vec<u8>> {
     let data = attribute(element, NFTA_SET_ELEM_DATA)?;
     if let Some(value) = attribute(data, NFTA_DATA_VALUE) {
