@@ -41,7 +41,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
 struct Source {
     store: Store,
     node: NodeId,
-    own: Arc<LocalEndpoints>,
+    local_endpoints: Arc<LocalEndpoints>,
     /// Revision of the tables at the latest read of the state.
     revision: AtomicU64,
 }
@@ -57,7 +57,7 @@ impl StateSource for Source {
 
     fn unaffected_until(&self, index: LogIndex) -> Option<LogIndex> {
         // The store finds this node's networks in the replica, which lacks the containers without a report.
-        let containers = &self.own.containers;
+        let containers = &self.local_endpoints.containers;
         if containers.revision() != self.revision.load(Ordering::Relaxed) || !containers.overlaid().is_empty() {
             return None;
         }
@@ -65,12 +65,12 @@ impl StateSource for Source {
     }
 
     fn service_facts(&self) -> Arc<ContainerFacts> {
-        self.own.services.facts()
+        self.local_endpoints.services.facts()
     }
 
     fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
-        self.revision.store(self.own.containers.revision(), Ordering::Relaxed);
-        let view = self.own.view(&self.store);
+        self.revision.store(self.local_endpoints.containers.revision(), Ordering::Relaxed);
+        let view = self.local_endpoints.view(&self.store);
         read(&view, &view.ended())
     }
 }
@@ -95,9 +95,10 @@ pub(crate) fn start(
     let tunnel_keys = TunnelFolder::of(&daemon.config.data_dir);
     let linux = open_kernel(daemon)?.with_tunnel_keys(tunnel_keys.clone());
 
-    let own = carried.own.clone();
-    let changes = own.containers.changes();
-    let source = Arc::new(Source { store: store.clone(), node: membership.node, own, revision: AtomicU64::new(0) });
+    let local_endpoints = carried.local_endpoints.clone();
+    let changes = local_endpoints.containers.changes();
+    let source =
+        Arc::new(Source { store: store.clone(), node: membership.node, local_endpoints, revision: AtomicU64::new(0) });
     let (reconciler, reconcile_loop) =
         reconcile::new(linux, daemon.config.names(), source, changes, Arc::default(), daemon.tasks.task("reconcile"));
     // The replica can be older than the kernel, after a change of the role or a crash. The kernel must not go back.

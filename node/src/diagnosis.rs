@@ -71,7 +71,7 @@ pub(crate) async fn process(daemon: &Daemon, endpoint: &Endpoint) -> Option<Proc
 
 /// Returns the id of an endpoint's container, as this host's engine has last reported the id.
 fn observed_container_id(daemon: &Daemon, endpoint: &Endpoint) -> Option<String> {
-    let facts = daemon.try_member()?.own.services.facts();
+    let facts = daemon.try_member()?.local_endpoints.services.facts();
     let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
     Some(container.id.clone())
 }

@@ -50,7 +50,7 @@ impl AddressService for Addresses {
 
         // Read again: the hosts may have reported labels meanwhile.
         let basis = member.read_services(None).await;
-        let facts = member.own.services.facts();
+        let facts = member.local_endpoints.services.facts();
         let view = view(&basis.state(&member), &facts, &movable, &[]);
         let warnings = problem(&movable, &view).into_iter().chain(host_warnings).collect();
         Ok(Response::new(v1::AddressResponse { address: Some(view), warnings }))
@@ -110,7 +110,7 @@ impl Addresses {
     ) -> (Vec<v1::AddressView>, Vec<String>) {
         let Holders { holders, warnings } = ask_holders(&self.0, member, basis, movables).await;
 
-        let facts = member.own.services.facts();
+        let facts = member.local_endpoints.services.facts();
         let state = basis.state(member);
         let views = movables.iter().map(|movable| view(&state, &facts, movable, &holders)).collect();
         (views, warnings)

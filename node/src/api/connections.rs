@@ -86,7 +86,7 @@ pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
 
     let holders = answers.given.iter().flat_map(|answer| answer.holders.clone()).collect();
     let samples: Vec<_> = answers.given.into_iter().filter_map(|answer| answer.connections).collect();
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let connections = join(&basis.state(member), &facts, &samples);
     Survey { listed: v1::ListConnectionsResponse { connections, warnings }, holders }
 }
@@ -116,7 +116,7 @@ struct Reading {
 
 /// Counts the connections of this host's containers. Blocks.
 fn read_sockets(member: &Member) -> Reading {
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let mut reading = Reading::default();
     // A container on several networks has several endpoints, but one set of sockets.
     let mut containers = BTreeMap::<Sandbox, Vec<Endpoint>>::new();
@@ -154,7 +154,7 @@ fn read_sockets(member: &Member) -> Reading {
 /// Returns this host's recent refusals, for each network with a policy.
 fn refusals(member: &Member) -> Vec<v1::ListDropsResponse> {
     let recorded = member.monitors.drops.lock();
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let view = member.view();
 
     let mut lists = Vec::new();

@@ -88,7 +88,7 @@ async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
         // The daemon opens Docker's chain itself.
         member.reconciler.pass_for([]).await.ok()?;
         let awaits_engine = member.reconciler.status().borrow().facts.awaits_engine;
-        if awaits_engine && member.own.services.facts().containers.is_none() {
+        if awaits_engine && member.local_endpoints.services.facts().containers.is_none() {
             return None;
         }
 

@@ -105,7 +105,7 @@ impl PolicyService for Policies {
         let v1::ListPoliciesRequest { network, read } = request.into_inner();
 
         let basis = member.read_services(read).await;
-        let facts = member.own.services.facts();
+        let facts = member.local_endpoints.services.facts();
         let state = basis.state(&member);
         let only = if network.is_empty() { None } else { Some(find_network(&state, &network)?) };
         let is_wanted = |network: &Network| only.is_none_or(|only| only.id == network.id);
@@ -177,7 +177,7 @@ async fn view(
     is_wanted: impl Fn(&PolicyRule) -> bool,
 ) -> Result<v1::PolicyResponse, DaemonError> {
     let basis = member.read_services(None).await;
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let state = basis.state(member);
 
     let policy = Policy::of(&state, find_network(&state, network)?, &facts, &BTreeSet::new());
@@ -208,7 +208,7 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     // The refusals need no majority, so the suggestions wait for no missing leader.
     let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
     let basis = member.read_services(Some(read)).await;
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let (suggestions, left_out) =
         suggestions(&Policy::of(&basis.state(&member), &network, &facts, &BTreeSet::new()), &drops);
     if left_out > 0 {

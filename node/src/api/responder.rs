@@ -161,7 +161,7 @@ async fn catch_up(
 /// Adds this host's refusals on a network to the answer.
 fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireResponse) {
     let drops = member.monitors.drops.lock();
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let view = member.view();
     let Some(network) = view.networks.get(&network) else { return };
 

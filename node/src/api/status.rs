@@ -155,7 +155,7 @@ fn most_urgent(member: &Member, verdict: Finding) -> Finding {
         return verdict;
     }
 
-    if let Some(refused) = member.undone.refused.lock().values().next() {
+    if let Some(refused) = member.reverted.refused.lock().values().next() {
         return Finding::failure(Check::Status, refused.error.message.clone(), refused.error.hint.clone());
     }
     member.monitors.returned.lock().values().next().cloned().unwrap_or(verdict)

@@ -64,7 +64,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
     let of_policies = policy::warnings(state, |_| true).into_iter().chain(policy::audited(state));
     warnings.extend(limited(of_policies.chain(of_addresses), "policies and addresses"));
 
-    let of_services = services::warnings(state, &member.own.services.facts(), member.store().observes());
+    let of_services = services::warnings(state, &member.local_endpoints.services.facts(), member.store().observes());
     warnings.extend(limited(of_services.into_iter().map(|warning| warning.text), "services"));
     warnings
 }
@@ -131,12 +131,12 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
         warnings.extend(other_clusters.filter_map(|(id, cluster)| Some(clock::rejoin_advice(name_of(&id)?, cluster))));
     }
 
-    warnings.extend(member.undone.warnings());
+    warnings.extend(member.reverted.warnings());
     let of_networks = daemon.engine.networks.vacancy_warnings(state, member.node());
     warnings.extend(limited(of_networks.into_iter(), "removed networks"));
-    warnings.extend(limited(member.own.services.notes().into_iter(), "services"));
+    warnings.extend(limited(member.local_endpoints.services.notes().into_iter(), "services"));
 
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let of_exits = member.events.exits.lock().warnings(state, &facts, wall_clock());
     warnings.extend(limited(of_exits.into_iter(), "containers"));
 

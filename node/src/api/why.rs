@@ -106,7 +106,7 @@ impl Investigation {
 
     /// Calls a function with the facts that need no probe. The state is locked only during the call.
     fn with_facts<T>(&self, decide: impl FnOnce(&ClusterFacts<'_>) -> T) -> T {
-        let services = self.member.own.services.facts();
+        let services = self.member.local_endpoints.services.facts();
 
         self.daemon.names.with_facts(&self.member, |names, ended| {
             let state = self.basis.state(&self.member);

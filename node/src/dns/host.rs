@@ -135,7 +135,7 @@ pub(crate) async fn run<T>(
             }
         }
 
-        member.own.services.set_notes("names", notes);
+        member.local_endpoints.services.set_notes("names", notes);
     }
 }
 
@@ -210,7 +210,7 @@ impl ZoneListener {
             None => ResponseCode::Refused,
         };
 
-        let services = self.member.own.services.facts();
+        let services = self.member.local_endpoints.services.facts();
         let found = self.resolver.with_facts(&self.member, |own, ended| {
             let state = self.member.state();
             let directory = Directory::of_network(&state, state.networks.get(&self.zone.network)?, ended);

@@ -111,10 +111,10 @@ impl Resolver {
         read: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R,
     ) -> R {
         let local = self.local.borrow().clone();
-        let rebound = member.own.journal.rebound();
+        let rebound = member.local_endpoints.journal.rebound();
         let dead = member.dead_hosts();
 
-        read(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.own.ended(member.store()))
+        read(OwnFacts { local: &local, rebound: &rebound, dead: &dead }, &member.local_endpoints.ended(member.store()))
     }
 
     /// Returns the state with the changes of this node's containers that the cluster has not taken.
@@ -327,7 +327,7 @@ impl ServedContainers {
             tokio::select! {
                 () = after_changes(&member, applied.clone()) => {}
                 _ = observed.changed() => has_new_observation = true,
-                () = member.own.placed() => {}
+                () = member.local_endpoints.placed() => {}
                 () = sleep_until(Cadence::default().after(self.retry_delay())), if !self.missing.is_empty() => {
                     only_retries = true;
                 }
@@ -360,7 +360,7 @@ impl ServedContainers {
         let has_table = self.member.has_table();
         if has_table {
             self.fences = Fences::default();
-            if self.member.own.services.fences().is_empty() {
+            if self.member.local_endpoints.services.fences().is_empty() {
                 return;
             }
         }
@@ -385,7 +385,7 @@ impl ServedContainers {
             }
         });
 
-        self.member.own.services.set_fences(fences);
+        self.member.local_endpoints.services.set_fences(fences);
     }
 
     /// Returns the time until the next attempt to find a resolver.
@@ -422,7 +422,7 @@ impl ServedContainers {
     fn update_wanted(&mut self) -> bool {
         let local = self.names.local.borrow().clone();
         let view = self.member.view();
-        let joined = self.member.own.joined(&view);
+        let joined = self.member.local_endpoints.joined(&view);
 
         let clients = clients(&view, self.member.node(), &joined, &local);
         if self.clients.iter().map(|(id, netns)| (*id, netns.as_str())).eq(clients.iter().copied()) {

@@ -203,7 +203,7 @@ impl ContainerDns {
 
     /// Looks up a query in the present state, for the container with these endpoints.
     fn look_up(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> NameLookup {
-        let services = self.member.own.services.facts();
+        let services = self.member.local_endpoints.services.facts();
         self.names.with_facts(&self.member, |own, ended| {
             let state = self.member.state();
             let is_client_known = own.local.knows(&self.netns, endpoints);

@@ -40,10 +40,10 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
              interface; omit the option {IFNAME}, or interface_name in a compose file"
         );
         warn!("{warning}");
-        member.undone.add(warning);
+        member.reverted.add(warning);
     }
 
-    let creating = member.own.begin_creating(&request.endpoint_id);
+    let creating = member.local_endpoints.begin_creating(&request.endpoint_id);
     let interface = make_endpoint(daemon, &member, request).await?;
     creating.created();
     Ok(interface)
@@ -74,7 +74,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
 
     // Create the interface while the engine stores the endpoint.
     if let Ok(pass) = member.reconciler.begin_pass_over(vec![Mark::Endpoint(endpoint.id)]).await {
-        member.own.makes_interface(endpoint.id, pass);
+        member.local_endpoints.makes_interface(endpoint.id, pass);
     }
 
     let Chosen { address, address_ipv6, mac: mac_address } = chosen(&member.state(), &endpoint, &requested, mac);
@@ -95,7 +95,7 @@ async fn start(daemon: &Daemon, member: &Member, network: NetworkId, wanted: Sta
 
 /// Returns the error for an engine's network that is no copy: the refusal of the network, if the sync loop has one.
 fn unknown_network(member: &Member, id: &str) -> DaemonError {
-    if let Some(refused) = member.undone.refused.lock().get(id) {
+    if let Some(refused) = member.reverted.refused.lock().get(id) {
         return refused.error.clone();
     }
 
@@ -131,7 +131,7 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
     let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
     // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
     // namespace.
-    member.own.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
+    member.local_endpoints.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
 
     let internal = member.state().networks.get(&endpoint.network).is_some_and(|network| network.internal);
     let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
@@ -141,7 +141,7 @@ pub(super) async fn join(daemon: &Daemon, request: wire::EndpointRef) -> Result<
 /// Waits until the interface of an endpoint exists. Runs a pass, unless the pass of [`create_endpoint`] has created the
 /// interface.
 async fn wait_for_interface(member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
-    if let Some(pass) = member.own.take_pass(endpoint.id)
+    if let Some(pass) = member.local_endpoints.take_pass(endpoint.id)
         && let Ok(report) = pass.report().await
     {
         // Without a table, the pass may have begun before the local state contained the endpoint.
@@ -167,7 +167,7 @@ fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Va
         return Vec::new();
     }
 
-    let joined = member.own.joined(&view);
+    let joined = member.local_endpoints.joined(&view);
     let is_in_container = |other: &Endpoint| {
         let other_netns = joined.get(&other.id).or(other.sandbox().map(|sandbox| &sandbox.netns));
         other_netns.is_some_and(|other_netns| other_netns == netns)
@@ -184,10 +184,10 @@ fn multicast_routes(member: &Member, endpoint: &Endpoint, netns: &str) -> Vec<Va
 /// leaves, and when the endpoint is deleted. Between the calls, the interface must not be created again.
 pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
-    member.own.ended_in_engine(&request.endpoint_id);
+    member.local_endpoints.ended_in_engine(&request.endpoint_id);
 
     let Some(endpoint) = known_endpoint(&member, &request)?.filter(Endpoint::is_up) else { return Ok(()) };
-    member.own.leaves(endpoint.id);
+    member.local_endpoints.leaves(endpoint.id);
 
     let _no_migration = daemon.engine.migration.read().await;
     if !member.has_table() {

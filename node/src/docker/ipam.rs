@@ -380,7 +380,7 @@ pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<Ne
         }
 
         if timeout_at(end, applied.changed()).await.is_err() {
-            if let Some(refusal) = member.undone.refusal_of(network) {
+            if let Some(refusal) = member.reverted.refusal_of(network) {
                 return Err(refusal);
             }
 

@@ -45,13 +45,13 @@ pub(super) async fn migrate(member: &Member, engine: &EngineFacts) {
             Err(DaemonError { message, hint, .. }) => {
                 let note =
                     format!("this host has no table of containers, so each start needs a majority: {message}; {hint}");
-                member.own.services.set_notes(NOTES, [note]);
+                member.local_endpoints.services.set_notes(NOTES, [note]);
                 sleep(RETRY_DELAY).await;
             }
         }
     }
 
-    member.own.services.set_notes(NOTES, []);
+    member.local_endpoints.services.set_notes(NOTES, []);
 }
 
 /// Creates the table. Returns false if the log still lacks a start or a stop.
@@ -61,7 +61,7 @@ async fn try_to_migrate(member: &Member, engine: &EngineFacts) -> Result<bool, D
     rebind::report(member).await?;
 
     let _no_request = engine.migration.write().await;
-    if !member.own.journal.rebound().is_empty() || !member.own.ending().is_empty() {
+    if !member.local_endpoints.journal.rebound().is_empty() || !member.local_endpoints.ending().is_empty() {
         return Ok(false);
     }
 
@@ -240,9 +240,9 @@ async fn create(daemon: &Daemon, member: &Member, network: NetworkId, start: Sta
 pub(super) async fn stop(daemon: &Daemon, member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
     // If the endpoint was reused without a majority, only the journal has the reuse. Remove the journal entry, so that
     // the endpoint is stopped again.
-    member.own.journal.settle(endpoint.id, endpoint.engine_id.as_deref().unwrap_or_default()).await?;
+    member.local_endpoints.journal.settle(endpoint.id, endpoint.engine_id.as_deref().unwrap_or_default()).await?;
 
-    if member.own.is_left(endpoint.id, endpoint.epoch) {
+    if member.local_endpoints.is_left(endpoint.id, endpoint.epoch) {
         member.reconciler.pass_for([endpoint.id]).await?;
         return Ok(());
     }

@@ -459,7 +459,7 @@ fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { mess
 
     // Docker answers the next creation with "already exists", and never asks the driver.
     if removal == Removal::Named && !is_of_compose(network) {
-        member.undone.add(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
+        member.reverted.add(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
     }
 }
 

@@ -90,7 +90,7 @@ async fn treat(sync: &EngineSync, engine: &Engine, container: &SeenContainer, cu
     let remove = ShellCommand::new("docker rm").arg(name);
     let text = format!("container {name} does not run: {why}; run {start}, or {remove}");
     warn!("{text}");
-    sync.member.undone.add_unstarted(&container.id, text);
+    sync.member.reverted.add_unstarted(&container.id, text);
 }
 
 #[cfg(test)]

@@ -112,7 +112,7 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
     let events = engine.events().await?;
 
     // The engine no longer starts the containers whose start began before this connection.
-    sync.member.own.forget_starting();
+    sync.member.local_endpoints.forget_starting();
     kernel::set_engine_process(engine.process().await.unwrap_or_default());
 
     let watcher = EngineWatcher::new(sync, &engine).await?;

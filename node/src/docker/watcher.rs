@@ -93,7 +93,7 @@ impl<'a> EngineWatcher<'a> {
 
         self.sync.resolver.observed(observed.clone());
         let containers = &observed.seen.containers;
-        member.undone.keep_unstarted(|id| containers.iter().any(|container| container.id == id && container.stopped));
+        member.reverted.keep_unstarted(|id| containers.iter().any(|container| container.id == id && container.stopped));
 
         let last_full = if scope == ScanScope::Everything { begun } else { before.last_full };
         self.latest.send_replace(Scan { observed, last_full });
@@ -147,7 +147,7 @@ impl<'a> EngineWatcher<'a> {
             sleep(NOTES_DELAY).await;
             let observed = scans.borrow_and_update().observed.clone();
             let warnings = ignored.warnings(self.engine, &observed).await;
-            self.sync.member.own.services.set_notes(NOTES, warnings);
+            self.sync.member.local_endpoints.services.set_notes(NOTES, warnings);
 
             // The sender lives as long as this watcher.
             let _ = scans.changed().await;
@@ -218,7 +218,7 @@ impl<'a> EngineWatcher<'a> {
 impl Drop for EngineWatcher<'_> {
     /// Ends the warnings about containers, which may have stopped with the engine.
     fn drop(&mut self) {
-        self.sync.member.own.services.set_notes(NOTES, []);
+        self.sync.member.local_endpoints.services.set_notes(NOTES, []);
     }
 }
 

@@ -161,10 +161,11 @@ fn start_member(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Resul
 
     daemon.neighbours.raise();
     let containers = Containers::open(&data.table_path(), membership.cluster, membership.node)?;
-    let own = Arc::new(LocalEndpoints::new(journal, containers));
+    let local_endpoints = Arc::new(LocalEndpoints::new(journal, containers));
     let is_rejoining = rejoin::unfinished(daemon, membership.cluster).is_some();
-    own.services.is_rejoining.store(is_rejoining, Ordering::Relaxed);
-    let carried = CarriedState { own, undone: Arc::default(), events: Arc::default(), reached: data.reached() };
+    local_endpoints.services.is_rejoining.store(is_rejoining, Ordering::Relaxed);
+    let carried =
+        CarriedState { local_endpoints, reverted: Arc::default(), events: Arc::default(), reached: data.reached() };
 
     let member = background::start(daemon, membership, store, carried)?;
     daemon.set_member(Some(member.clone()));

@@ -134,7 +134,7 @@ pub(super) async fn finish(daemon: Arc<Daemon>) -> Vec<String> {
     let Some(facts) = unfinished(&daemon, member.cluster()) else { return Vec::new() };
 
     let restored = member.unless_stopped(restore(&daemon, &member, &facts)).await;
-    member.own.services.is_rejoining.store(false, Ordering::Relaxed);
+    member.local_endpoints.services.is_rejoining.store(false, Ordering::Relaxed);
 
     let Some(mut warnings) = restored else {
         return vec!["the containers of this host get their networks at the next start of pontoond".to_owned()];

@@ -106,12 +106,12 @@ impl Member {
     /// Returns the view: the replica with the containers that the log lacks. The rules of [`pontoon_store::Store::state`]
     /// apply.
     pub(crate) fn state(&self) -> ViewState<'_> {
-        self.own.containers.view(&self.store)
+        self.local_endpoints.containers.view(&self.store)
     }
 
     /// Returns a receiver that wakes at each change of [`Self::state`].
     pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
-        self.own.containers.changes()
+        self.local_endpoints.containers.changes()
     }
 
     /// Passes the changes of the replica on to [`Self::changes`].
@@ -119,7 +119,7 @@ impl Member {
         let mut applied = self.store.applied();
         loop {
             let index = *applied.borrow_and_update();
-            self.own.containers.changes.send_replace(index);
+            self.local_endpoints.containers.changes.send_replace(index);
 
             if applied.changed().await.is_err() {
                 return;
@@ -129,7 +129,7 @@ impl Member {
 
     /// Returns this node's table, if the node has one.
     pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.own.containers.tables.lock().local.clone()
+        self.local_endpoints.containers.tables.lock().local.clone()
     }
 
     /// Returns whether this node starts and stops containers without the log.
@@ -141,7 +141,7 @@ impl Member {
     pub(crate) async fn create_table(&self) -> Result<(), DaemonError> {
         self.refresh().await?;
 
-        let given_up = self.own.journal.given_up();
+        let given_up = self.local_endpoints.journal.given_up();
         let may_have_ended = |endpoint: &Endpoint| is_given_up(&given_up, endpoint.id, endpoint.epoch);
         self.change_table(|table, context| *table = Table::from_replica(context, may_have_ended)).await
     }
@@ -221,7 +221,7 @@ impl Member {
 
     /// Applies `change` to a copy of the table. Writes a changed copy to disk, and then puts it into the view.
     async fn change_table<R>(&self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
-        let mut file = self.own.containers.file.clone().lock_owned().await;
+        let mut file = self.local_endpoints.containers.file.clone().lock_owned().await;
         let old = self.table();
         let mut new = old.as_deref().cloned().unwrap_or_default();
         let result = self.with_context(|context| change(&mut new, context));
@@ -231,11 +231,11 @@ impl Member {
 
         for loss in new.losses.drain(..) {
             warn!("{loss}");
-            self.undone.add(loss);
+            self.reverted.add(loss);
         }
 
         // The thread also publishes the table, so that a cancelled request cannot leave the memory behind the disk.
-        let endpoints = self.own.clone();
+        let endpoints = self.local_endpoints.clone();
         let write = tokio::task::spawn_blocking(move || -> Result<(), DaemonError> {
             let is_visible = file.write(old.as_deref(), &new).map_err(|error| file.error("write", &error))?;
             endpoints.containers.publish(|tables| {

@@ -19,11 +19,11 @@ use super::events::Events;
 #[derive(Debug, Clone)]
 pub(crate) struct CarriedState {
     /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) own: Arc<LocalEndpoints>,
+    pub(crate) local_endpoints: Arc<LocalEndpoints>,
     /// Index of the latest state that was applied to the kernel. An older state must not be applied.
     pub(crate) reached: LogIndex,
     /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) undone: Arc<RevertedChanges>,
+    pub(crate) reverted: Arc<RevertedChanges>,
     /// Events of this node.
     pub(crate) events: Arc<Events>,
 }

@@ -199,7 +199,7 @@ impl Recorder {
     /// With `has_local_news`, all endpoints of this node count as changed.
     fn changed_objects(&mut self, member: &Member, state: &State, has_local_news: bool) -> Option<BTreeSet<ObjectKey>> {
         // The log does not show when an object enters or leaves the overlay.
-        let mut overlaid = mem::replace(&mut self.overlaid, member.own.containers.overlaid());
+        let mut overlaid = mem::replace(&mut self.overlaid, member.local_endpoints.containers.overlaid());
         overlaid.extend(&self.overlaid);
 
         let (batches, _) = member.store().changes_after(self.index, usize::MAX).ok()?;

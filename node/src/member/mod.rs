@@ -54,12 +54,12 @@ pub struct Member {
     store: Store,
     pub(crate) reconciler: Reconciler,
     /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) own: Arc<LocalEndpoints>,
+    pub(crate) local_endpoints: Arc<LocalEndpoints>,
     /// Number of endpoints that the collector has ended.
     reclaimed: AtomicU64,
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) undone: Arc<RevertedChanges>,
+    pub(crate) reverted: Arc<RevertedChanges>,
     pub(crate) events: Arc<events::Events>,
     pub(crate) monitors: monitors::Monitors,
     /// Ends the background tasks.
@@ -106,10 +106,10 @@ impl Member {
             raft_id: membership.raft_id,
             store,
             reconciler,
-            own: carried.own,
+            local_endpoints: carried.local_endpoints,
             reclaimed: AtomicU64::new(0),
             repairs: Mutex::default(),
-            undone: carried.undone,
+            reverted: carried.reverted,
             events: carried.events,
             monitors: monitors::Monitors::default(),
             stop,
@@ -168,13 +168,18 @@ impl Member {
     /// Returns the state that the next member of this daemon takes over, after a change of the node's role.
     pub(crate) fn carried_state(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
-        CarriedState { own: self.own.clone(), undone: self.undone.clone(), events: self.events.clone(), reached }
+        CarriedState {
+            local_endpoints: self.local_endpoints.clone(),
+            reverted: self.reverted.clone(),
+            events: self.events.clone(),
+            reached,
+        }
     }
 
     /// Returns the cluster's state with the facts about this node's endpoints.
     pub(crate) fn view(&self) -> View<'_> {
         let vanished = self.reconciler.status().borrow().vanished.clone();
-        self.own.view(&self.store).without(vanished)
+        self.local_endpoints.view(&self.store).without(vanished)
     }
 
     /// Returns the number of endpoints that the collector has ended: without a namespace, or never finished.

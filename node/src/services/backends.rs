@@ -56,7 +56,7 @@ pub(crate) async fn prepare(member: &Member) {
 }
 
 fn list(member: &Member) -> UdpBackends {
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let state = member.state();
 
     let has_clients = !state.host_links.is_empty() || state.published().next().is_some();
@@ -75,6 +75,6 @@ async fn read(member: &Member, backends: UdpBackends) -> bool {
         facts = reading.await.unwrap_or_default();
     }
 
-    member.own.services.set_notes("kernel", facts.lacks_rules.then(|| LACKS_RULES_NOTE.to_owned()));
-    member.own.services.set_backend_facts(facts)
+    member.local_endpoints.services.set_notes("kernel", facts.lacks_rules.then(|| LACKS_RULES_NOTE.to_owned()));
+    member.local_endpoints.services.set_backend_facts(facts)
 }

@@ -46,7 +46,7 @@ impl Declarer {
             }
         }
 
-        member.own.services.set_notes("declarations", notes);
+        member.local_endpoints.services.set_notes("declarations", notes);
         Ok(())
     }
 }

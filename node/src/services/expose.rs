@@ -30,7 +30,7 @@ pub(crate) async fn set(
     exposure: Option<Exposure>,
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let _linking = member.own.services.linking.lock().await;
+    let _linking = member.local_endpoints.services.linking.lock().await;
     end_unused_link(member, network.id).await?;
 
     let old = own_link(member, network.id);

@@ -63,19 +63,19 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
 
             let containers = observed.borrow().as_deref().map(running_containers);
             let dead = member.dead_hosts();
-            let fences = member.own.services.fences();
+            let fences = member.local_endpoints.services.fences();
             let mut facts =
                 ContainerFacts { node: Some(member.node()), dead, taken, containers, fences, ..basic.clone() };
             facts.sandboxes = starting.sandboxes(member, &facts).await;
 
-            let has_changed = member.own.services.set_facts(if is_needed { facts } else { basic });
+            let has_changed = member.local_endpoints.services.set_facts(if is_needed { facts } else { basic });
             if has_changed && has_objects {
                 // The loop ends only with the member.
                 let _ = member.reconciler.begin_pass_over(Vec::new()).await;
             }
             rounds.send_replace(Some(held));
         } else {
-            member.own.services.set_facts(basic);
+            member.local_endpoints.services.set_facts(basic);
         }
         was_needed = is_needed;
 
@@ -87,7 +87,7 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
                 has_labels = concerns_pontoon(&observation);
             }
             () = changed(&mut applied) => {}
-            () = member.own.services.changed.notified() => {}
+            () = member.local_endpoints.services.changed.notified() => {}
             () = sleep(if starting.is_waiting() { PAUSE } else { PERIOD }), if is_needed => {}
         }
     }
@@ -152,7 +152,7 @@ impl Starting {
 /// Returns the namespace file of each running endpoint without a placement.
 fn unplaced(member: &Member, facts: &ContainerFacts) -> BTreeMap<EndpointId, String> {
     let view = member.view();
-    let mut joined = member.own.joined(&view);
+    let mut joined = member.local_endpoints.joined(&view);
     let unplaced = view.endpoints_of_node(member.node()).filter(|endpoint| endpoint.is_up() && !endpoint.is_placed());
 
     let mut files = BTreeMap::new();

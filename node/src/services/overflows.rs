@@ -28,7 +28,7 @@ pub(super) async fn run(member: &Member, names: &KernelNames, mut rounds: watch:
         let places = places(member);
         if places.is_empty() {
             overflows = Overflows::default();
-            member.own.services.set_notes("overflows", []);
+            member.local_endpoints.services.set_notes("overflows", []);
             continue;
         }
 
@@ -40,7 +40,7 @@ pub(super) async fn run(member: &Member, names: &KernelNames, mut rounds: watch:
             .filter_map(move |(place, sandbox)| Some((place, kernel::table_use(&sandbox, &table).ok()?)));
 
         overflows.note(spawn_blocking(|| figures.collect()).await.unwrap_or_default(), wall_clock());
-        member.own.services.set_notes("overflows", overflows.warnings());
+        member.local_endpoints.services.set_notes("overflows", overflows.warnings());
         sleep(pause).await;
     }
 }

@@ -38,7 +38,7 @@ impl Periodic for ServiceWriter {
         self.report_workloads().await?;
 
         // Without a leader, these writes would only delay the labels of the next container.
-        let is_rejoining = self.member.own.services.is_rejoining.load(Ordering::Relaxed);
+        let is_rejoining = self.member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed);
         if self.member.store().live_leader().is_some() && !is_rejoining {
             self.declarer.run(&self.member).await?;
             self.report_links(&held).await?;
@@ -60,10 +60,10 @@ impl ServiceWriter {
     /// Writes the labels of the running containers, where the state has other labels.
     async fn report_workloads(&self) -> Result<(), DaemonError> {
         let member = &self.member;
-        let facts = member.own.services.facts();
+        let facts = member.local_endpoints.services.facts();
         let due = facts.containers.as_ref().map(|running| reports(&member.state(), member.node(), running));
         let (workloads, notes) = due.unwrap_or_default();
-        member.own.services.set_notes("labels", notes);
+        member.local_endpoints.services.set_notes("labels", notes);
 
         for workload in workloads {
             let failure = if member.has_table() {
@@ -109,7 +109,7 @@ impl ServiceWriter {
             }
         }
 
-        member.own.services.set_notes("links", notes);
+        member.local_endpoints.services.set_notes("links", notes);
         Ok(())
     }
 
@@ -123,7 +123,7 @@ impl ServiceWriter {
     ) -> Result<(), DaemonError> {
         let member = &self.member;
         let node = member.node();
-        let _linking = member.own.services.linking.lock().await;
+        let _linking = member.local_endpoints.services.linking.lock().await;
 
         let Some(known) = member.store().state().networks.get(&network).cloned() else { return Ok(()) };
         let old = member.store().state().host_links.get(&(network, node)).cloned();

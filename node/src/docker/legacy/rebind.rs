@@ -48,7 +48,7 @@ pub(super) async fn rebind(
     let needs_majority = || mac.is_some() || member.store().may_be_older() || has_lost_table();
 
     let first = propose(member, &endpoint, engine_id, mac, end);
-    let is_given_up = is_given_up(&member.own.journal.given_up(), endpoint.id, endpoint.epoch);
+    let is_given_up = is_given_up(&member.local_endpoints.journal.given_up(), endpoint.id, endpoint.epoch);
     let mut answer = if needs_majority() || is_given_up { first.await } else { quorum.unless_lost(first).await };
 
     // The local state may lack an earlier reuse.
@@ -63,7 +63,7 @@ pub(super) async fn rebind(
     match answer {
         // Record the reuse only in the journal.
         Err(error) if error.is_unanswered() && !needs_majority() => {
-            member.own.journal.rebind(endpoint.id, endpoint.epoch, engine_id).await?;
+            member.local_endpoints.journal.rebind(endpoint.id, endpoint.epoch, engine_id).await?;
             info!(
                 name = endpoint.name,
                 addresses = ?endpoint.addresses,
@@ -75,7 +75,7 @@ pub(super) async fn rebind(
         }
         // After a crash, the local state may show the spare as unused. The journal then forbids a second use.
         Ok(rebound) if endpoint.is_spare() => {
-            member.own.journal.give_up(endpoint.id, endpoint.epoch).await?;
+            member.local_endpoints.journal.give_up(endpoint.id, endpoint.epoch).await?;
             Ok(rebound)
         }
         answer => answer,
@@ -100,7 +100,7 @@ async fn propose(
 
 /// Reports to the cluster which endpoints were reused without a majority.
 pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError> {
-    if member.own.journal.rebound().is_empty() {
+    if member.local_endpoints.journal.rebound().is_empty() {
         return Ok(());
     }
 
@@ -108,7 +108,7 @@ pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError
     member.refresh().await?;
 
     // Read the journal after the refresh: a container that has stopped meanwhile has no entry any more.
-    for (id, engine_id) in member.own.journal.rebound() {
+    for (id, engine_id) in member.local_endpoints.journal.rebound() {
         let known = member.store().state().endpoints.get(&id).cloned();
         let reported = match &known {
             Some(endpoint) if has_id(endpoint, &engine_id) => Ok(endpoint.clone()),
@@ -129,7 +129,7 @@ pub(in crate::docker) async fn report(member: &Member) -> Result<(), DaemonError
                     error = error.message,
                     "a running container has lost its network: restart the container"
                 );
-                member.own.journal.settle(id, &engine_id).await?;
+                member.local_endpoints.journal.settle(id, &engine_id).await?;
             }
             Err(error) => return Err(error),
         }
@@ -144,7 +144,7 @@ async fn settle_reported(
     engine_id: &str,
     may_be_spare: bool,
 ) -> Result<(), DaemonError> {
-    if !member.own.journal.rebound().contains_key(&endpoint.id) {
+    if !member.local_endpoints.journal.rebound().contains_key(&endpoint.id) {
         // The container has stopped meanwhile. The cluster knows only the end of the previous use, so end this use too.
         return attach::end(member, &[(endpoint.id, endpoint.epoch)], None).await;
     }
@@ -157,9 +157,9 @@ async fn settle_reported(
             "reported the restart of a container to the cluster"
         );
         if may_be_spare {
-            member.own.journal.confirm(endpoint.id, endpoint.epoch, engine_id).await?;
+            member.local_endpoints.journal.confirm(endpoint.id, endpoint.epoch, engine_id).await?;
         } else {
-            member.own.journal.settle(endpoint.id, engine_id).await?;
+            member.local_endpoints.journal.settle(endpoint.id, engine_id).await?;
         }
     }
     Ok(())

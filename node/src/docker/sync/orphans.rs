@@ -83,7 +83,7 @@ fn grace_period(sync: &EngineSync, orphan: &Orphan) -> Duration {
     match orphan {
         Orphan::Lost(network) if was_removed(sync, *network) => Duration::ZERO,
         Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
-        _ => grace(&sync.member.own, orphan),
+        _ => grace(&sync.member.local_endpoints, orphan),
     }
 }
 
@@ -125,8 +125,8 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
             sync.member.record_stop(&endpoint).await?;
         }
         Orphan::Endpoint(id, epoch, engine_id) | Orphan::Unstarted(id, epoch, engine_id) => {
-            match sync.member.own.journal.rebound().get(id) {
-                Some(known) if known == engine_id => sync.member.own.journal.settle(*id, engine_id).await?,
+            match sync.member.local_endpoints.journal.rebound().get(id) {
+                Some(known) if known == engine_id => sync.member.local_endpoints.journal.settle(*id, engine_id).await?,
                 // A container has started on the endpoint since the last check.
                 Some(_) => return Ok(()),
                 None => {}

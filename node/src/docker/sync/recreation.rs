@@ -25,7 +25,7 @@ use crate::member::endpoints::reverted::RefusedNetwork;
 /// Forgets the refusals and the vacancies of networks that are gone.
 pub(super) fn forget_outdated(sync: &EngineSync, seen: &SeenEngine) {
     let state = sync.member.state();
-    let mut refused = sync.member.undone.refused.lock();
+    let mut refused = sync.member.reverted.refused.lock();
 
     // Compose removes a refused network for its next attempt, and then needs a free name again.
     for network in refused.values() {
@@ -47,7 +47,7 @@ pub(super) fn remaining_absence(sync: &EngineSync, network: &Network, seen: &See
 pub(super) fn is_refused(sync: &EngineSync, step: &EngineStep) -> bool {
     match step {
         EngineStep::Name { id, .. } | EngineStep::Report(EngineNetwork { id, .. }) => {
-            sync.member.undone.refused.lock().contains_key(id)
+            sync.member.reverted.refused.lock().contains_key(id)
         }
         _ => false,
     }
@@ -125,7 +125,7 @@ async fn amend(
     }
 
     for warning in amendment.warnings {
-        sync.member.undone.add(warning);
+        sync.member.reverted.add(warning);
     }
     Ok(())
 }
@@ -138,7 +138,7 @@ fn refuse(sync: &EngineSync, new: &SeenNetwork, mut refused: RefusedNetwork) -> 
 
     refused.error.message = format!("Docker's new network {} starts no container: {}", new.name, refused.error.message);
     warn!("{}", refused.error.message);
-    sync.member.undone.refused.lock().insert(new.id.clone(), refused);
+    sync.member.reverted.refused.lock().insert(new.id.clone(), refused);
     Ok(())
 }
 

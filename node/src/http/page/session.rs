@@ -282,10 +282,11 @@ impl Asker {
 
 /// Lists the objects of the most complete state that this node has.
 fn list_objects(daemon: &Daemon, member: &Member, fetched: Option<&ReadBasis>, members: &[v1::Member]) -> Inventory {
-    let facts = ContainerFacts { dead: member.dead_hosts(), ..ContainerFacts::clone(&member.own.services.facts()) };
+    let facts =
+        ContainerFacts { dead: member.dead_hosts(), ..ContainerFacts::clone(&member.local_endpoints.services.facts()) };
 
     if let Some(ReadState::Fetched(state)) = fetched.map(|basis| basis.state(member)) {
-        return Inventory::of(state, members, &facts, &member.own.ended(member.store()));
+        return Inventory::of(state, members, &facts, &member.local_endpoints.ended(member.store()));
     }
 
     // Without a leader, the cluster cannot take the changes of this node's containers.

@@ -79,7 +79,7 @@ impl Reporter {
         let is_review = self.next_review <= now;
         if is_review {
             self.next_review = now + PERIOD;
-            self.member.own.containers.drop_unused_copy();
+            self.member.local_endpoints.containers.drop_unused_copy();
             super::sharing::forget_reported(&self.member);
         }
 

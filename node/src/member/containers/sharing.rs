@@ -119,7 +119,7 @@ pub(crate) fn receive(member: &Member, rows: v1::ReportContainers) -> Result<(),
     let mut holding = Holding::default();
     holding.apply(rows);
     let holding = Arc::new(holding);
-    member.own.containers.publish(|tables| {
+    member.local_endpoints.containers.publish(|tables| {
         let previous = tables.peers.entry(node).or_default().holdings.insert(network, holding.clone());
         previous != Some(holding)
     });
@@ -130,7 +130,7 @@ pub(crate) fn receive(member: &Member, rows: v1::ReportContainers) -> Result<(),
 pub(super) fn forget_reported(member: &Member) {
     let replica = member.store().state();
 
-    member.own.containers.tables.lock().peers.retain(|node, table| {
+    member.local_endpoints.containers.tables.lock().peers.retain(|node, table| {
         table.holdings.retain(|network, holding| {
             replica.networks.contains_key(network) && replica.report_count(*network, *node) <= holding.stock.reports
         });

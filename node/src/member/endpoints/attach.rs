@@ -110,7 +110,7 @@ async fn create_endpoint<'a>(
     origin: Option<&Origin>,
 ) -> Result<(Endpoint, Attaching<'a>), DaemonError> {
     let network = objects::find_network(&member.store().state(), &wanted.network)?.id;
-    let guard = member.own.begin_attaching(network, sandbox)?;
+    let guard = member.local_endpoints.begin_attaching(network, sandbox)?;
     end_unfinished(member, network, sandbox, origin).await?;
     check_port(&member.view(), network, member.node())?;
 
@@ -158,7 +158,7 @@ async fn end_unfinished(
 /// namespace, so no other request works on these endpoints. Unfinished endpoints must not count as "already attached".
 fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(EndpointId, Epoch)> {
     let state = member.store().state();
-    let ending = member.own.ending();
+    let ending = member.local_endpoints.ending();
 
     state
         .endpoints_of_sandbox(member.node(), &sandbox.key)
@@ -321,7 +321,7 @@ pub(crate) async fn end_until(
     endpoints: &[(EndpointId, Epoch)],
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let _guard = member.own.begin_ending(endpoints);
+    let _guard = member.local_endpoints.begin_ending(endpoints);
     let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
 
     let mut result = Ok(());
@@ -342,7 +342,7 @@ pub(crate) async fn end_until(
 
 /// Removes the interfaces of endpoints now. The collector releases the leases later.
 pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
-    let _guard = member.own.begin_ending(endpoints);
+    let _guard = member.local_endpoints.begin_ending(endpoints);
     member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
     Ok(())
 }
@@ -366,7 +366,7 @@ async fn release(
             // Without a majority, the endpoint must stay usable: its container may have started just before a power
             // cut, and starts again now.
             member.store().read_barrier(deadline.saturating_duration_since(Instant::now())).await?;
-            member.own.journal.give_up(endpoint, epoch).await?;
+            member.local_endpoints.journal.give_up(endpoint, epoch).await?;
             Command::RemoveEndpoint { endpoint, epoch }
         }
         None => Command::RemoveEndpoint { endpoint, epoch },
@@ -377,7 +377,7 @@ async fn release(
     {
         return Err(error);
     }
-    member.own.finish_ending(endpoint, &member.view());
+    member.local_endpoints.finish_ending(endpoint, &member.view());
     Ok(())
 }
 
@@ -399,7 +399,7 @@ impl Periodic for Collector {
     async fn wake(&mut self) {
         tokio::select! {
             () = changed(&mut self.passes) => {}
-            () = self.member.own.work_over() => {}
+            () = self.member.local_endpoints.work_over() => {}
         }
     }
 }
@@ -414,7 +414,7 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
         member.record_stop(endpoint).await?;
     }
 
-    let mut endpoints = member.own.abandoned(&member.view());
+    let mut endpoints = member.local_endpoints.abandoned(&member.view());
     if !endpoints.is_empty() {
         tracing::info!(
             ?endpoints,
@@ -461,7 +461,7 @@ fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endp
         // Ignore an engine's pending endpoints: the sync loop compares these endpoints with the engine's list.
         let is_unfinished = endpoint.state == EndpointState::Pending && endpoint.owner() != Owner::Engine;
         let has_vanished = vanished.get(&endpoint.id).is_some_and(|key| endpoint.is_in(key));
-        if (is_unfinished || has_vanished) && !member.own.is_busy(endpoint) {
+        if (is_unfinished || has_vanished) && !member.local_endpoints.is_busy(endpoint) {
             garbage.push(endpoint.clone());
         }
     }

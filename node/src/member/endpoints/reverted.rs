@@ -94,10 +94,10 @@ mod tests {
 
     #[test]
     fn warnings_about_undone_changes_expire_and_are_limited() {
-        let undone = RevertedChanges::default();
-        (0..MAX_WARNINGS + 5).for_each(|n| undone.add(n.to_string()));
-        let shown = undone.warnings();
+        let reverted = RevertedChanges::default();
+        (0..MAX_WARNINGS + 5).for_each(|n| reverted.add(n.to_string()));
+        let shown = reverted.warnings();
         assert_eq!((shown.len(), shown[0].as_str()), (MAX_WARNINGS, "5"));
-        assert_eq!(undone.warnings_at(Instant::now() + WARNING_AGE), [""; 0]);
+        assert_eq!(reverted.warnings_at(Instant::now() + WARNING_AGE), [""; 0]);
     }
 }

@@ -100,7 +100,7 @@ impl Member {
         origin: Option<&Origin>,
     ) -> Result<(), DaemonError> {
         // Write to the journal first: after the removal, another endpoint may get the address.
-        self.own.journal.give_up(endpoint, epoch).await?;
+        self.local_endpoints.journal.give_up(endpoint, epoch).await?;
 
         match self.propose_until(end, Command::RemoveEndpoint { endpoint, epoch }, origin).await {
             Err(error) if !error.is_over() => Err(error),

@@ -76,7 +76,7 @@ fn read(member: &Member, names: &KernelNames) -> Result<(), KernelError> {
     }
 
     let refusals = reader.refusals(now)?;
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let view = member.view();
     drops.is_full = refusals.len() >= MAX_REFUSALS;
     drops.log.follow(&view, member.node(), &facts, now);

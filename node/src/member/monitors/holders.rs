@@ -134,7 +134,7 @@ async fn is_alone(member: &Member, slot: &StoreSlot, holdings: &Holdings) -> boo
     let have_all_answered = answers.iter().flatten().count() == nodes.len();
     let is_alone = warnings.is_empty() && have_all_answered;
 
-    member.own.services.set_notes(NOTES, warnings);
+    member.local_endpoints.services.set_notes(NOTES, warnings);
     is_alone
 }
 
@@ -151,7 +151,7 @@ fn conflict_warning(member: &Member, movable: &MovableAddress, holders: &[v1::Mo
 
 /// Returns the nodes with a container that may take one of these addresses.
 fn candidate_nodes(member: &Member, holdings: &Holdings) -> BTreeSet<NodeId> {
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let view = member.view();
 
     let mut nodes = BTreeSet::new();
@@ -171,7 +171,7 @@ pub(crate) fn own(member: &Member) -> Vec<v1::MovableHolder> {
 }
 
 fn possible_holders(member: &Member) -> Vec<PossibleHolder> {
-    let facts = member.own.services.facts();
+    let facts = member.local_endpoints.services.facts();
     let view = member.view();
 
     let mut possible = Vec::new();

@@ -113,7 +113,7 @@ async fn confirm_returns(member: &Member, slot: &StoreSlot) {
     let confirm = |node: NodeId| async move {
         if returns::confirms(member, slot, node).await {
             hosts.results.lock().unconfirmed.remove(&node);
-            member.own.services.changed.notify_one();
+            member.local_endpoints.services.changed.notify_one();
         }
     };
 
@@ -207,7 +207,7 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
     };
 
     if member.monitors.hosts.record(id, outage) {
-        member.own.services.changed.notify_one();
+        member.local_endpoints.services.changed.notify_one();
         info!(node = name, ?outage, "the test of a host has a new result");
     }
     waiting

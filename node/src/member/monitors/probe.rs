@@ -155,8 +155,8 @@ impl Member {
 
     /// Passes new results of the probes on to services and names.
     pub(super) fn announce_doubts(&self) {
-        if self.doubts() != self.own.services.facts().doubts {
-            self.own.services.changed.notify_one();
+        if self.doubts() != self.local_endpoints.services.facts().doubts {
+            self.local_endpoints.services.changed.notify_one();
         }
     }
 
