@@ -185,7 +185,8 @@ impl StoreSlot {
     /// not ask further nodes.
     pub(crate) fn known_member<T>(&self, request: &Request<T>) -> Result<Store, Status> {
         let (store, caller) = self.meant(request)?;
-        let (known, shown) = (store.jobs.keys.key_of(caller.from), shown(request)?);
+        let known = store.jobs.keys.key_of(caller.from);
+        let shown = shown(request)?;
         admit_call(store, caller, shown, known).map_err(|status| self.deny(shown, status))
     }
 
