@@ -3,6 +3,7 @@
 //! - [`object`]: objects in a node's kernel
 //! - [`desired`], [`observed`]: sets of objects that the kernel should have, and has
 //! - [`naming`]: names of interfaces and tables
+//! - `ip_protocol`: numbers of the protocols in the header of IP
 //! - [`nft`]: tables, sets and elements of nftables
 //! - [`firewall`]: rules in the host's namespace
 //! - [`guard`]: source addresses that each container may use
@@ -17,6 +18,7 @@ pub mod egress;
 pub mod fast_path;
 pub mod firewall;
 pub mod guard;
+pub(crate) mod ip_protocol;
 pub mod naming;
 pub mod nft;
 pub mod object;

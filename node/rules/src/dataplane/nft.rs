@@ -10,6 +10,7 @@ use std::net::IpAddr;
 use pontoon_model::id::Mac;
 use pontoon_model::port::Protocol;
 
+use super::ip_protocol::{TCP, UDP};
 use super::place::Place;
 
 /// Maximum number of elements in one `add element` command of a script.
@@ -124,9 +125,6 @@ pub enum Value {
 
 impl From<Protocol> for Value {
     fn from(protocol: Protocol) -> Self {
-        const TCP: u8 = 6;
-        const UDP: u8 = 17;
-
         Self::Protocol(if protocol == Protocol::Tcp { TCP } else { UDP })
     }
 }

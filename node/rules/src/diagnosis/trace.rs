@@ -19,14 +19,6 @@ pub use self::script::TraceScript;
 /// Number of source ports that belong to a tag.
 pub const TAG_PORTS: u16 = 32;
 
-/// Numbers of the protocols in the header of IP.
-mod ip_protocol {
-    pub(super) const ICMP: u8 = 1;
-    pub(super) const TCP: u8 = 6;
-    pub(super) const UDP: u8 = 17;
-    pub(super) const ICMPV6: u8 = 58;
-}
-
 /// Layout of the header of IP in one version. All numbers are in bytes.
 struct IpHeader {
     /// Offset of the number of the next protocol.

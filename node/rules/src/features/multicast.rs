@@ -9,6 +9,7 @@ use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::state::State;
 
 use crate::dataplane::guard::GROUP_FRAME;
+use crate::dataplane::ip_protocol::{ICMPV6, IGMP, VRRP};
 use crate::dataplane::nft::{Elements, Set, Table, Type, Value};
 
 /// Maximum number of hosts on a network with multicast. The sender's host copies each frame for each other host.
@@ -29,11 +30,6 @@ const ADVERT_RATES: &str = "advert_rates";
 const CONTROL_RATES: &str = "control_rates";
 const FRAME_RATES: &str = "frame_rates";
 const BYTE_RATES: &str = "byte_rates";
-
-// Numbers of protocols in IP.
-const IGMP: u8 = 2;
-const ICMPV6: u8 = 58;
-const VRRP: u8 = 112;
 
 /// Returns the nodes with an endpoint on a network. A stopped container counts too: it can start without a majority.
 pub fn hosts(state: &State, network: NetworkId) -> BTreeSet<NodeId> {

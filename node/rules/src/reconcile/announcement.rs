@@ -8,6 +8,7 @@ use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::state::State;
 
 use crate::cluster::local::local_networks;
+use crate::dataplane::ip_protocol::ICMPV6;
 
 const ETHERTYPE_IPV4: u16 = 0x0800;
 const ETHERTYPE_ARP: u16 = 0x0806;
@@ -86,7 +87,6 @@ fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
     /// Type of the option with the target's MAC, and its length in units of eight bytes.
     const TARGET_MAC_OPTION: [u8; 2] = [2, 1];
     const VERSION_6: u8 = 0x60;
-    const ICMPV6: u8 = 58;
     /// Receivers discard an advertisement with any other hop limit.
     const HOP_LIMIT: u8 = 255;
 

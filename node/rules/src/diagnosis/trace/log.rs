@@ -6,7 +6,8 @@ use std::net::{IpAddr, SocketAddr};
 use pontoon_model::port::Protocol;
 use pontoon_proto::v1::Sighting;
 
-use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, ip_protocol};
+use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot};
+use crate::dataplane::ip_protocol;
 
 /// Result of one rule, or of a chain's policy, for one packet.
 #[derive(Debug, Clone, Default)]

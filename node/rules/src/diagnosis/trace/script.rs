@@ -5,7 +5,8 @@ use std::net::SocketAddr;
 use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::TraceRequest;
 
-use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, TAG_PORTS, ip_protocol};
+use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot, TAG_PORTS};
+use crate::dataplane::ip_protocol;
 use crate::dataplane::nft::nft_interface;
 use crate::dataplane::probe;
 

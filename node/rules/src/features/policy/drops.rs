@@ -12,13 +12,13 @@ use pontoon_model::time::{Timestamp, millis};
 use pontoon_proto::v1;
 
 use super::classes::HOST_BIT;
-use super::table::{ICMP, ICMPV6, TCP, UDP, VRRP};
 use super::{Identity, Policy};
 use crate::cluster::local::local_networks;
 use crate::containers::candidates::Candidates;
 use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::ALLOW_LABEL;
+use crate::dataplane::ip_protocol::{ICMP, ICMPV6, TCP, UDP, VRRP};
 
 /// Time for which the log keeps a refusal.
 const RETENTION: Duration = Duration::from_secs(24 * 3600);

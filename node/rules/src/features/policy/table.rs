@@ -72,16 +72,9 @@ use pontoon_model::port::Protocol;
 
 use super::classes::{Classes, Compiled, HOST_BIT};
 use crate::dataplane::guard::{GROUP_FRAME, HOST_PRIORITY};
+use crate::dataplane::ip_protocol::{ICMP, ICMPV6, IGMP, TCP, UDP, VRRP};
 use crate::dataplane::nft::Type::{self, Ifname, Mark, Port, Slot};
 use crate::dataplane::nft::{Elements, Set, Table, Value};
-
-// Numbers of protocols in IP.
-pub(super) const ICMP: u8 = 1;
-const IGMP: u8 = 2;
-pub(super) const TCP: u8 = 6;
-pub(super) const UDP: u8 = 17;
-pub(super) const ICMPV6: u8 = 58;
-pub(super) const VRRP: u8 = 112;
 
 /// Time for which the kernel keeps a refusal.
 pub const REFUSAL_LIFE: Duration = Duration::from_secs(3600);
