@@ -30,8 +30,10 @@ const MAX_DEFAULT_PREFIX: u8 = 3;
 /// Number of digits of a network's id in the name of Docker's bridge.
 const DOCKER_ID_DIGITS: usize = 12;
 
-/// Returns the current facts about the host without waiting for a running pass of the reconcile loop. Facts from the
-/// firewall rules are copied from `before`.
+/// Returns the current facts about the host without waiting for a running pass of the reconcile loop. The function
+/// reads no firewall rules: `opened`, `docker_user`, `unguarded`, `guard_gap` and `forged` are copied from `before`.
+/// `unpoliced`, `awaits_engine`, `fast_path` and `fast_frames` have their default values. Read these four facts from
+/// the status of the reconcile loop.
 ///
 /// # Errors
 /// When the kernel cannot be read.
