@@ -165,8 +165,12 @@ impl Daemon {
         let mut command =
             self.namespaces.map_or_else(|| self.host.command("env"), |namespaces| namespaces.command("env"));
         let set = ["CONFIG", "DATA_DIR", "SOCKET", "LISTEN", "NETNS", "GATEWAY_BRIDGE", "VXLAN_PORT"];
-        for name in set.into_iter().chain(["DOCKER", "DOCKER_PLUGIN", "PAGE", "METRICS"]) {
+        for name in set.into_iter().chain(["DOCKER", "DOCKER_PLUGIN", "DISCOVERY_SOCKET", "PAGE", "METRICS"]) {
             command.env_remove(format!("PONTOON_{name}"));
+        }
+        // This host shares the machine's `/run`. A daemon of an earlier release would refuse the flag.
+        if self.namespaces.is_none() {
+            command.env("PONTOON_DISCOVERY_SOCKET", self.dir.join("discovery/docker.sock"));
         }
         command.args(self.options.env.iter().map(|(name, value)| format!("{name}={value}")));
         command.args(&self.through);

@@ -35,6 +35,8 @@ impl std::error::Error for DockerError {}
 
 /// Timeout for an answer of the API. An engine waits 15 s for each call of a plugin that does not listen.
 const API_TIMEOUT: Duration = Duration::from_secs(90);
+/// Default path of the discovery socket. A host with an engine has its own `/run`.
+pub const DISCOVERY_SOCKET: &str = "/run/pontoon-discovery/docker.sock";
 /// Program folders of Debian's packages.
 pub(super) const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin";
 /// Environment variables that could change the behaviour of the command or of the engine.
@@ -60,6 +62,12 @@ impl Docker {
     /// Returns the path of the engine's socket in the test's file system.
     pub fn socket(&self) -> PathBuf {
         self.dir.join("docker.sock")
+    }
+
+    /// Returns the path of the host's discovery socket in the test's file system. On the host, the socket has its
+    /// default path. The answers depend on the network namespace of the caller.
+    pub fn discovery_socket(&self) -> PathBuf {
+        self.namespaces.path(DISCOVERY_SOCKET)
     }
 
     /// Returns the namespaces of the engine's host.

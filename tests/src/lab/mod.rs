@@ -48,7 +48,7 @@ pub use compose::{ComposeVersion, Project};
 pub use container::{Attached, Container};
 pub use daemon::{Daemon, DaemonOptions};
 pub use disk::Disk;
-pub use docker::{Docker, DockerError};
+pub use docker::{DISCOVERY_SOCKET, Docker, DockerError};
 pub use engine::{Engine, EngineKind, IMAGE, setup_path};
 pub use journal::{Journal, while_writing};
 pub use machine::Machine;
