@@ -64,6 +64,7 @@ case ${1:-} in
     keep engines/multicast multicast
     keep engines/programs host_programs
     keep engines/recipes.tar servers "$(cat "$root"/tests/images/* | sha256sum)"
+    keep engines/traefik.tar traefik_image 3.7.1
     nfpm
     nextest
     ;;

@@ -49,7 +49,8 @@ servers() {
 
 prometheus() {
   local layer=$work/prometheus
-  mkdir -p "$layer"/{bin,prometheus}
+  mkdir -p "$layer/bin"
+  install -d -o 65534 -g 65534 "$layer/prometheus"
   cp "$unpacked/usr/bin/prometheus" "$layer/bin"
   copy_libraries prometheus usr/bin/prometheus
 }

@@ -144,22 +144,38 @@ multicast() {
   unpack_all "$1" trixie keepalived avahi-utils
 }
 
-# The image of the tests' containers, for `docker load`: the busybox of a root folder. The stop signal is SIGKILL, because
-# a first process ignores SIGTERM unless it asks for the signal.
+# Packs the folder FILE.work/layer as an image for `docker load`: `pack_image FILE ROOT NAME CONFIG`. The root folder gives
+# the architecture.
+pack_image() {
+  local work=$1.work architecture digest
+  architecture=$(awk '$1 == "Architecture:" && $2 != "all" {print $2; exit}' "$2/var/lib/dpkg/status")
+  tar -C "$work/layer" --owner=0 --group=0 --mode=a+rX -cf "$work/layer.tar" .
+  digest=$(sha256sum <"$work/layer.tar")
+  printf '{"os": "linux", "architecture": "%s", "config": %s, "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
+    "$architecture" "$4" "${digest%% *}" >"$work/config.json"
+  printf '[{"Config": "config.json", "RepoTags": ["%s"], "Layers": ["layer.tar"]}]' "$3" >"$work/manifest.json"
+  tar -C "$work" -cf "$1" manifest.json config.json layer.tar
+  rm -rf "$work"
+}
+
+# The image of the tests' containers: the busybox of a root folder. The stop signal is SIGKILL, because a first process
+# ignores SIGTERM unless it asks for the signal.
 image() {
-  local making=$1 work=$1.work program digest
-  local layer=$work/layer
+  local layer=$1.work/layer program
   mkdir -p "$layer"/{bin,etc,tmp}
   cp "$2/usr/bin/busybox" "$layer/bin"
   for program in $("$layer/bin/busybox" --list); do [[ -e $layer/bin/$program ]] || ln -s busybox "$layer/bin/$program"; done
-  tar -C "$layer" --owner=0 --group=0 --mode=a+rX -cf "$work/layer.tar" .
-  digest=$(sha256sum <"$work/layer.tar")
-  printf '{"os": "linux", "architecture": "%s", "config": {"Cmd": ["sleep", "1d"], "StopSignal": "SIGKILL"},
-    "rootfs": {"type": "layers", "diff_ids": ["sha256:%s"]}}' \
-    "$(awk '$1 == "Architecture:" && $2 != "all" {print $2; exit}' "$2/var/lib/dpkg/status")" "${digest%% *}" >"$work/config.json"
-  printf '[{"Config": "config.json", "RepoTags": ["pontoon-test:latest"], "Layers": ["layer.tar"]}]' >"$work/manifest.json"
-  tar -C "$work" -cf "$making" manifest.json config.json layer.tar
-  rm -rf "$work"
+  pack_image "$1" "$2" pontoon-test:latest '{"Cmd": ["sleep", "1d"], "StopSignal": "SIGKILL"}'
+}
+
+# The image of Traefik: `traefik_image FILE VERSION`. It is as large as all other images together, so it has its own file.
+traefik_image() {
+  local layer=$1.work/layer debian=$target/engines/trixie
+  mkdir -p "$layer"/{bin,lib64}
+  conda_program "$layer/bin/traefik" traefik "$2"
+  strip "$layer/bin/traefik"
+  cp "$debian"/lib64/ld-linux-* "$layer/lib64"
+  pack_image "$1" "$debian" traefik:v3 '{"Entrypoint": ["traefik"], "ExposedPorts": {"80/tcp": {}}}'
 }
 
 # The images of the recipes: their servers, and the libraries that the root folder of Debian 13 lacks. `$2` only tells
