@@ -122,6 +122,7 @@ pub fn network(id: u64, vni: Vni, subnets: &[IpNet]) -> Network {
         encrypted: false,
         switch: None,
         multicast: false,
+        discover: Vec::new(),
     }
 }
 
@@ -162,5 +163,6 @@ pub fn unchanged(network: NetworkId) -> ConfigureNetwork {
         description: None,
         encrypted: None,
         skip: BTreeSet::new(),
+        discover: None,
     }
 }

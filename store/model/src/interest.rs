@@ -41,8 +41,16 @@ impl State {
             .map(|(&(network, id), _)| ObjectKey::Workload(network, id));
         let rules = self.rules_of(network).map(|rule| ObjectKey::PolicyRule(rule.network, rule.id));
         let movables = self.movables_of(network).map(|movable| ObjectKey::MovableAddress(movable.network, movable.id));
+        let listings = self.listings_of(network).map(|listing| ObjectKey::Listing(listing.network, listing.endpoint));
 
-        endpoints.chain(leases).chain(engines).chain(blocks).chain(workloads).chain(rules).chain(movables)
+        endpoints
+            .chain(leases)
+            .chain(engines)
+            .chain(blocks)
+            .chain(workloads)
+            .chain(rules)
+            .chain(movables)
+            .chain(listings)
     }
 
     /// Removes all objects of the networks in `left`, except the objects that still concern the node. Returns the keys

@@ -2,7 +2,7 @@
 
 /// Highest feature level of this version. A command kind from a later version has a higher level, and is proposed only
 /// once every member reports that level.
-pub const FEATURE_LEVEL: u32 = 16;
+pub const FEATURE_LEVEL: u32 = 17;
 
 /// Lowest feature level with container engines.
 pub const ENGINES: u32 = 2;
@@ -70,3 +70,6 @@ pub const BLOCKS: u32 = 16;
 
 /// Lowest feature level with host addresses in published ports, and with more than 64 ports in a service.
 pub(crate) const PORT_MAPPINGS: u32 = 16;
+
+/// Lowest feature level with discovery.
+pub const DISCOVERY: u32 = 17;

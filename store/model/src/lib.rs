@@ -16,6 +16,7 @@ pub mod command;
 mod compat;
 pub mod confirmed;
 pub mod container;
+pub mod discovery;
 pub mod encryption;
 mod engine_spec;
 pub mod entry;

@@ -296,6 +296,8 @@ pub struct Network {
     pub switch: Option<Switch>,
     /// True if multicast and broadcast reach the containers of all hosts.
     pub multicast: bool,
+    /// Prefixes of the labels that the discovery socket shows, sorted and in lower case. Empty: no discovery.
+    pub discover: Vec<String>,
 }
 
 /// A subnet that is reserved for a network that a node's engine is about to create.

@@ -14,8 +14,9 @@ use crate::audit::{self, Origin};
 use crate::block::Block;
 use crate::codec::field::message;
 use crate::command::{Action, Outcome};
+use crate::discovery::Listing;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::BLOCKS;
+use crate::level::{BLOCKS, DISCOVERY};
 use crate::object::{Endpoint, EngineNetwork, Lease, LeaseState};
 use crate::owner::Owner;
 use crate::rejection::Rejection;
@@ -32,11 +33,18 @@ pub struct Row {
     pub endpoint: Endpoint,
     /// Labels, if the container has any that count.
     pub workload: Option<Workload>,
+    /// Listing, on a network with discovery.
+    pub listing: Option<Listing>,
 }
 
-message!(Row = v1::ContainerRow, "container_row" { endpoint, workload });
+message!(Row = v1::ContainerRow, "container_row" { endpoint, workload, listing });
 
 impl Row {
+    /// Returns the row of an endpoint without labels.
+    pub fn of(endpoint: Endpoint) -> Self {
+        Self { endpoint, workload: None, listing: None }
+    }
+
     /// Returns whether a state has this row, apart from the fields that the log sets.
     pub fn is_in(&self, state: &State) -> bool {
         let own = &self.endpoint;
@@ -53,6 +61,7 @@ impl Row {
             && known.ports == own.ports
             && known.service == own.service
             && state.workloads.get(&(own.network, own.id)) == self.workload.as_ref()
+            && state.listing(own) == self.listing.as_ref()
     }
 }
 
@@ -115,7 +124,7 @@ impl ReportContainers {
 
 impl Action for ReportContainers {
     fn feature_level(&self) -> u32 {
-        BLOCKS
+        if self.rows.iter().any(|row| row.listing.is_some()) { DISCOVERY } else { BLOCKS }
     }
 
     fn author(&self) -> Option<NodeId> {
@@ -235,7 +244,7 @@ impl Changing<'_> {
         changeable.chain(by_engine_id).chain(by_address).map(|other| other.id).filter(|id| *id != new.id).collect()
     }
 
-    /// Writes the endpoint of a row with its leases and its workload. A new engine id starts a new epoch.
+    /// Writes the endpoint of a row with its leases, its workload and its listing. A new engine id starts a new epoch.
     fn put_row(&mut self, row: &Row) {
         let known = self.state.endpoints.get(&row.endpoint.id);
         let same_start = known.filter(|known| known.engine_id == row.endpoint.engine_id);
@@ -255,6 +264,7 @@ impl Changing<'_> {
             Some(workload) => self.put(workload.clone()),
             None => self.drop_workload(endpoint.network, endpoint.id),
         }
+        self.set_listing(&endpoint, row.listing.as_ref());
         self.put_with_leases(endpoint);
     }
 

@@ -16,6 +16,7 @@ use super::codec::field::{Field, decode};
 use super::codec::key;
 use super::codec::stored::{SNAPSHOT_FORMAT, of_bytes};
 use super::command::Outcome;
+use super::discovery::Listing;
 use super::host_link::HostLink;
 use super::id::{AdminId, EndpointId, Mac, MovableId, NetworkId, NodeId, RaftId, RuleId, ServiceId, TokenId};
 use super::index::Index;
@@ -65,6 +66,8 @@ pub struct State {
     pub movables: BTreeMap<(NetworkId, MovableId), MovableAddress>,
     /// Unused addresses of nodes.
     pub blocks: BTreeMap<(NetworkId, NodeId), Block>,
+    /// Listings of containers.
+    pub listings: BTreeMap<(NetworkId, EndpointId), Listing>,
     /// Encrypted key of the authority that issues the nodes' certificates; empty without an authority.
     pub sealed_key: Vec<u8>,
     /// Answers to recent requests, by requesting node (node 0 while a cluster is founded). A retried request gets the
@@ -94,6 +97,7 @@ kinds! {
     PolicyRule(network: NetworkId, id: RuleId) in rules, tag 16;
     MovableAddress(network: NetworkId, id: MovableId) in movables, tag 17;
     Block(network: NetworkId, node: NodeId) in blocks, tag 18;
+    Listing(network: NetworkId, id: EndpointId) in listings, tag 19;
 }
 
 /// Latest answers to a node, from one run of the node's daemon.

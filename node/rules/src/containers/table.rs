@@ -30,6 +30,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::command::PlaceEndpoint;
+use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EngineNetwork, Network};
 use pontoon_model::rejection::{Reason, Rejection};
@@ -96,6 +97,8 @@ pub enum Event {
     Placed(String, Box<PlaceEndpoint>),
     /// A container has other labels, or has got its stop signal.
     Labelled(Workload),
+    /// Endpoints have other listings. `None`: the endpoint has no listing any more.
+    Listed(BTreeMap<EndpointId, Option<Listing>>),
     /// The endpoint with this engine id has ended.
     Stopped(String),
     /// A stopped container no longer needs its addresses.
@@ -216,6 +219,7 @@ impl Step<'_> {
             Event::Identified(engine_id, names) => self.identify(&engine_id, names)?,
             Event::Placed(engine_id, placed) => self.place(&engine_id, *placed)?,
             Event::Labelled(workload) => self.label(workload)?,
+            Event::Listed(listings) => self.list(listings)?,
             Event::Stopped(engine_id) => self.stop(&engine_id),
             Event::Removed(endpoint) => self.remove_stopped(endpoint),
             Event::Copied(copy, handles) => self.set_copy(copy, handles)?,

@@ -274,7 +274,7 @@ mod tests {
         endpoint.aliases = vec!["x".repeat(20_000)];
 
         let network = endpoint.network;
-        let rows = vec![Row { endpoint, workload: None }];
+        let rows = vec![Row::of(endpoint)];
         let mut holding = Holding::default();
         holding.apply(ReportContainers { rows, ..ReportContainers::empty(network, NodeId(2), version) });
         holding.stock.index = version + 7;

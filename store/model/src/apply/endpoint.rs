@@ -275,6 +275,7 @@ impl Changing<'_> {
 
         self.delete(ObjectKey::Endpoint(endpoint.id));
         self.drop_workload(endpoint.network, endpoint.id);
+        self.set_listing(&endpoint, None);
         if endpoint.is_host() {
             self.delete(ObjectKey::HostLink(endpoint.network, endpoint.node));
         }

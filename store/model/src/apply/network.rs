@@ -12,9 +12,10 @@ use super::spare::named_first;
 use super::{Changing, ObjectKey, list};
 use crate::codec::field::{field, message};
 use crate::command::{Action, Outcome, RemoveNetwork, highest};
+use crate::discovery::{LabelPrefixes, parse_prefixes};
 use crate::encryption::Encryption;
 use crate::id::{Epoch, NetworkId, NodeId, Vni};
-use crate::level::{ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, POLICIES, SITES};
+use crate::level::{DISCOVERY, ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, POLICIES, SITES};
 use crate::object::{Claim, EngineNetwork, Family, Labels, Lease, LeaseState, Network, Subnet};
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
@@ -67,6 +68,8 @@ pub struct CreateNetwork {
     pub encrypted: Option<bool>,
     /// True for a network that carries multicast and broadcast between hosts.
     pub multicast: bool,
+    /// Prefixes of the labels that the discovery socket shows.
+    pub discover: Vec<String>,
 }
 
 impl CreateNetwork {
@@ -109,13 +112,15 @@ pub struct EngineRef {
 message!(WantedSubnet = v1::Subnet, "subnet" { cidr, gateway, ip_range });
 message!(EngineRef = v1::EngineRef { node, id });
 message!(CreateNetwork = v1::CreateNetwork, "create_network" {
-    name, subnets, mtu, vni, internal, labels, ipv6, no_ipv4, reservations, force, engine, encrypted, multicast
+    name, subnets, mtu, vni, internal, labels, ipv6, no_ipv4, reservations, force, engine, encrypted, multicast,
+    discover
 });
 
 impl Action for CreateNetwork {
     fn feature_level(&self) -> u32 {
         highest([
             (self.subnets.iter().any(|subnet| is_size(subnet.cidr)), SITES),
+            (!self.discover.is_empty(), DISCOVERY),
             (self.multicast, POLICIES),
             (self.no_ipv4, IPV6_ONLY),
             (self.encrypted == Some(true), ENCRYPTION),
@@ -171,6 +176,7 @@ impl Action for CreateNetwork {
             encrypted,
             switch: None,
             multicast: self.multicast,
+            discover: parse_prefixes(&self.discover)?,
         };
 
         change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
@@ -205,6 +211,8 @@ pub struct ConfigureNetwork {
     pub encrypted: Option<bool>,
     /// Nodes that the switch does not wait for.
     pub skip: BTreeSet<NodeId>,
+    /// Prefixes of the labels that the discovery socket shows.
+    pub discover: Option<LabelPrefixes>,
 }
 
 /// Requested MTU of a network.
@@ -222,12 +230,13 @@ field!(WantedMtu as u32, Infallible, |mtu| if let Self::Fixed(mtu) = mtu { *mtu 
     Self::Fixed(mtu)
 }));
 message!(
-    ConfigureNetwork = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip }
+    ConfigureNetwork =
+        v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip, discover }
 );
 
 impl Action for ConfigureNetwork {
     fn feature_level(&self) -> u32 {
-        if self.encrypted.is_some() { ENCRYPTION } else { PATHS }
+        highest([(self.discover.is_some(), DISCOVERY), (self.encrypted.is_some(), ENCRYPTION), (true, PATHS)])
     }
 
     fn audit(&self, outcome: &Outcome) -> Option<String> {
@@ -266,8 +275,15 @@ impl Action for ConfigureNetwork {
             network.description = Some(text.clone()).filter(|text| !text.is_empty());
         }
 
+        if let Some(wanted) = &self.discover {
+            network.discover = parse_prefixes(&wanted.prefixes)?;
+        }
+
         if network != *old {
             change.put(network.clone());
+        }
+        if network.discover.is_empty() {
+            change.drop_listings(network.id);
         }
         Ok(Outcome::Network(network))
     }

@@ -29,6 +29,9 @@ impl State {
             check_sandbox(name, &placement.sandbox)?;
             name::check_ifname(&placement.ifname)?;
         }
+        if let Some(listing) = &row.listing {
+            listing.check(name)?;
+        }
         row.workload.iter().try_for_each(|workload| Workload::check_labels(name, &workload.labels))
     }
 
@@ -123,7 +126,7 @@ impl Changing<'_> {
 }
 
 /// Returns whether an engine can have this row on a network with these subnets.
-fn is_consistent(Row { endpoint, workload }: &Row, subnets: &[Subnet]) -> bool {
+fn is_consistent(Row { endpoint, workload, listing }: &Row, subnets: &[Subnet]) -> bool {
     let is_inside = |(subnet, address): (&Subnet, &IpAddr)| subnet.cidr.contains(address);
 
     subnets.len() == endpoint.addresses.len()
@@ -132,4 +135,5 @@ fn is_consistent(Row { endpoint, workload }: &Row, subnets: &[Subnet]) -> bool {
         && endpoint.egress.is_none()
         && (endpoint.is_up() || !endpoint.is_placed())
         && workload.iter().all(|workload| workload.network == endpoint.network && workload.endpoint == endpoint.id)
+        && listing.iter().all(|listing| listing.network == endpoint.network && listing.endpoint == endpoint.id)
 }

@@ -3,6 +3,7 @@
 mod admins;
 mod allocation;
 mod commands;
+mod discovery;
 mod encryption;
 mod endpoints;
 mod engines;

@@ -50,6 +50,7 @@ impl Table {
             if is_outdated {
                 step.import();
             }
+            step.drop_unwanted_listings();
             self.losses.extend(step.drop_refused_rows());
             step.follow_block();
 
@@ -116,7 +117,22 @@ impl Step<'_> {
         }
 
         self.holding.rows.retain(|_, row| !conflicts(&row.endpoint, endpoint));
-        self.holding.insert(Row { endpoint: endpoint.clone(), workload: replica.workload(endpoint).cloned() });
+        self.holding.insert(Row {
+            endpoint: endpoint.clone(),
+            workload: replica.workload(endpoint).cloned(),
+            listing: replica.listing(endpoint).cloned(),
+        });
+    }
+
+    /// Removes the listings after the end of the network's discovery. The log takes none, and a report would never end.
+    fn drop_unwanted_listings(&mut self) {
+        if !self.network.discover.is_empty() {
+            return;
+        }
+
+        for row in self.holding.rows.values_mut().filter(|row| row.listing.is_some()) {
+            Arc::make_mut(row).listing = None;
+        }
     }
 
     /// Removes the rows that the log would refuse. Returns the warnings.

@@ -1,11 +1,12 @@
 //! The life of a container in the table.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::command::PlaceEndpoint;
 use pontoon_model::container::{Health, HealthAndPorts};
+use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, Epoch, Mac};
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
 use pontoon_model::rejection::{Reason, Rejection};
@@ -53,7 +54,7 @@ impl Step<'_> {
 
         let is_successor = addresses.iter().all(|address| self.holding.offers[address].basis.is_successor());
         let mut row = match self.holding.find(|own| is_successor && own.addresses == *addresses).cloned() {
-            Some(Row { endpoint, workload }) => Row { endpoint: endpoint.rebound(start.engine_id.clone()), workload },
+            Some(row) => Row { endpoint: row.endpoint.rebound(start.engine_id.clone()), ..row },
             None => self.new_row(&start, is_successor),
         };
         if self.holding.row_of_engine(&start.engine_id).is_some_and(|other| other.endpoint.id != row.endpoint.id) {
@@ -108,7 +109,7 @@ impl Step<'_> {
         if !self.may_have_usual_mac(&endpoint, is_successor) {
             endpoint.mac = Mac::drawn(self.context.random);
         }
-        Row { endpoint, workload: None }
+        Row::of(endpoint)
     }
 
     /// Returns whether a new container may have the MAC that follows from its addresses.
@@ -177,7 +178,7 @@ impl Step<'_> {
 
         // A container of `pontoon attach` can have the same name.
         self.context.replica.check_rights(&endpoint)?;
-        self.put_named(Row { endpoint, workload: row.workload })
+        self.put_named(Row { endpoint, ..row })
     }
 
     /// Records the names, the sandbox and the ports of a running container.
@@ -197,11 +198,11 @@ impl Step<'_> {
             service: placed.service,
             ..row.endpoint
         };
-        self.put_named(Row { endpoint, workload: row.workload })
+        self.put_named(Row { endpoint, ..row })
     }
 
     /// Replaces a row whose container is now known.
-    fn put_named(&mut self, Row { endpoint, workload }: Row) -> Result<(), Rejection> {
+    fn put_named(&mut self, Row { endpoint, workload, listing }: Row) -> Result<(), Rejection> {
         // A container that has started with a new address leaves its old row, and keeps its labels.
         let mut workload = workload.filter(|workload| workload.container_id == endpoint.container_id);
         if let Some(old) = self.holding.find(|old| !old.is_up() && old.container_id == endpoint.container_id).cloned() {
@@ -213,26 +214,38 @@ impl Step<'_> {
         if let Some(other) = self.holding.find(|other| other.name == endpoint.name && other.id != endpoint.id) {
             self.put(without_name(other))?;
         }
-        self.put(Row { endpoint, workload })
+
+        let listing = listing.filter(|listing| listing.describes(&endpoint));
+        self.put(Row { endpoint, workload, listing })
     }
 
     pub(super) fn label(&mut self, workload: Workload) -> Result<(), Rejection> {
         let row = self.holding.row(workload.endpoint).filter(|row| row.endpoint.container_id == workload.container_id);
-        let Some(endpoint) = row.map(|row| row.endpoint.clone()) else { return Ok(()) };
+        let Some(row) = row.cloned() else { return Ok(()) };
 
-        self.put(Row { endpoint, workload: Some(workload).filter(|workload| !workload.is_empty()) })
+        self.put(Row { workload: Some(workload).filter(|workload| !workload.is_empty()), ..row })
+    }
+
+    /// Replaces the listings of endpoints. An endpoint may have ended, or may have passed to another container.
+    pub(super) fn list(&mut self, listings: BTreeMap<EndpointId, Option<Listing>>) -> Result<(), Rejection> {
+        for (id, listing) in listings {
+            let Some(row) = self.holding.row(id).cloned() else { continue };
+            let listing = listing.filter(|listing| listing.describes(&row.endpoint));
+            self.put(Row { listing, ..row })?;
+        }
+        Ok(())
     }
 
     pub(super) fn stop(&mut self, engine_id: &str) {
-        let Some(Row { endpoint, workload }) = self.holding.row_of_engine(engine_id).cloned() else { return };
+        let Some(row) = self.holding.row_of_engine(engine_id).cloned() else { return };
 
         // No later start could claim the row of an unknown container.
-        if endpoint.container_id.is_none() {
-            return self.remove(endpoint.id);
+        if row.endpoint.container_id.is_none() {
+            return self.remove(row.endpoint.id);
         }
 
-        let endpoint = Endpoint { state: EndpointState::Stopped, ..endpoint.unplaced() };
-        self.holding.insert(Row { endpoint, workload });
+        let endpoint = Endpoint { state: EndpointState::Stopped, ..row.endpoint.unplaced() };
+        self.holding.insert(Row { endpoint, ..row });
     }
 
     pub(super) fn remove_stopped(&mut self, id: EndpointId) {

@@ -3,14 +3,18 @@
 use std::time::Duration;
 
 use pontoon_model::block::{GrantAddress, RecallAddress, RetireNetwork};
-use pontoon_model::command::{Command, CreateEndpoint, CreateNetwork, HoldAddress};
-use pontoon_model::fixtures::admission;
+use pontoon_model::codec::{decode_snapshot, encode_snapshot};
+use pontoon_model::command::{Command, ConfigureNetwork, CreateEndpoint, CreateNetwork, HoldAddress};
+use pontoon_model::discovery::{LabelPrefixes, ListedContainer};
 use pontoon_model::fixtures::world::{World, ip, named, report, with_subnets};
+use pontoon_model::fixtures::{admission, unchanged};
 use pontoon_model::id::Mac;
 use pontoon_model::object::{Family, Sandbox};
 use pontoon_model::report::ReportContainers;
 
 use super::*;
+use crate::containers::inventory::{Description, Inventory};
+use crate::features::discovery::listings;
 
 /// Hosts with one network. A host is cut off until the test lets it report.
 struct Site {
@@ -407,4 +411,104 @@ fn a_container_that_restarts_on_a_reverted_disk_keeps_its_endpoint() {
 fn each_of_two_hosts_starts_two_containers_alone_on_a_network_of_five_addresses() {
     let mut site = Site::new(2, "10.0.0.0/29");
     assert_eq!([0, 1].map(|host| site.fill(host).len()), [2, 2]);
+}
+
+impl Site {
+    fn discover(&mut self, prefixes: &str) {
+        let discover = Some(LabelPrefixes { prefixes: vec![prefixes.to_owned()] });
+        self.world.ok(Command::ConfigureNetwork(ConfigureNetwork { discover, ..unchanged(self.network.id) }));
+    }
+
+    /// Gives a host's table the listings for an inventory. Each container has one label of the given size. Returns the
+    /// warnings.
+    fn list(&mut self, host: usize, containers: &[(&str, usize)]) -> Vec<String> {
+        let mut inventory = Inventory::default();
+        for (name, size) in containers {
+            let labels = [("traefik.rule".into(), "x".repeat(*size)), ("private".into(), "y".repeat(1 << 16))].into();
+            let listed =
+                ListedContainer { id: format!("id-{name}"), name: (*name).into(), labels, ..Default::default() };
+            inventory.containers.insert(listed.id.clone(), Arc::new(Description { listed, ..Default::default() }));
+        }
+
+        let mut changes = listings::changes(&self.world.state, &self.tables[host], &inventory);
+        self.step(host, Event::Listed(changes.listings.remove(&self.network.id).unwrap_or_default()));
+        changes.hidden.into_values().collect()
+    }
+
+    fn listed_names(&self) -> BTreeSet<&str> {
+        self.world.state.listings.values().map(|listing| &*listing.containers[0].name).collect()
+    }
+}
+
+#[test]
+fn a_listing_reaches_the_log_and_a_backup_and_ends_with_its_container() {
+    let mut site = Site::new(2, "10.0.0.0/24");
+    site.discover("traefik.");
+    let web = site.run(1, "web");
+
+    assert_eq!(site.list(1, &[("web", 10)]), [""; 0]);
+    assert_eq!(site.tables[1].unreported(&site.world.state, site.nodes[1])[0].rows[0].listing.iter().count(), 1);
+    site.report(1);
+    let labels = &site.world.state.listing(&web).unwrap().containers[0].labels;
+    assert_eq!(labels.keys().collect::<Vec<_>>(), ["traefik.rule"]);
+    assert_eq!(decode_snapshot(&encode_snapshot(&site.world.state)).unwrap().listings, site.world.state.listings);
+
+    // A container that the inventory lacks for a moment keeps its listing.
+    site.list(1, &[]);
+    assert_eq!(site.report(1), 0);
+
+    site.remove(1, &web);
+    site.report(1);
+    assert!(site.world.state.listings.is_empty());
+}
+
+#[test]
+fn the_end_of_discovery_removes_the_listings_of_a_silent_host_and_its_reports_end() {
+    let mut site = Site::new(2, "10.0.0.0/24");
+    site.discover("traefik.");
+    site.run(1, "web");
+    site.list(1, &[("web", 10)]);
+    site.report(1);
+    site.list(1, &[("web", 20)]);
+    let late = site.next_report(1).unwrap();
+
+    site.discover("off");
+    assert!(site.world.state.listings.is_empty());
+
+    site.world.ok(Command::ReportContainers(late));
+    assert!(site.world.state.listings.is_empty());
+    assert_eq!(site.report(1), 0);
+}
+
+#[test]
+fn labels_past_a_limit_hide_only_their_container() {
+    let mut site = Site::new(1, "10.0.0.0/24");
+    site.discover("traefik.");
+    let big = site.run(0, "big");
+    site.run(0, "small");
+
+    let warnings = site.list(0, &[("big", 32 << 10), ("small", 10)]);
+    site.report(0);
+
+    assert!(warnings.len() == 1 && warnings[0].contains("big is hidden from discovery"), "{warnings:?}");
+    assert_eq!(site.listed_names(), ["small"].into());
+    assert!(site.world.state.endpoints.contains_key(&big.id));
+}
+
+#[test]
+fn at_the_limit_of_a_host_the_newest_containers_are_hidden() {
+    let mut site = Site::new(1, "10.0.0.0/24");
+    site.discover("traefik.");
+    let names: Vec<String> = (0..70).map(|number| format!("c{number:02}")).collect();
+    for name in &names {
+        site.run(0, name);
+        site.report(0);
+        site.wait(1);
+    }
+
+    let warnings = site.list(0, &names.iter().map(|name| (&**name, 30 << 10)).collect::<Vec<_>>());
+    site.report(0);
+
+    assert!(warnings.len() == 3 && warnings.iter().all(|text| text.contains("exceed 2 MiB")), "{warnings:?}");
+    assert_eq!(site.listed_names(), names[..67].iter().map(String::as_str).collect());
 }

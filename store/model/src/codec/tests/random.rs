@@ -18,6 +18,7 @@ use crate::command::{
     WantedMtu, WantedSubnet,
 };
 use crate::container::{Health, HealthAndPorts};
+use crate::discovery::LabelPrefixes;
 use crate::encryption::{ConfirmStep, Encryption, ReportTunnel, RotateKeys, Tunnel, TunnelKey};
 use crate::entry::{Entry, RequestId};
 use crate::fixtures::tunnel;
@@ -104,6 +105,7 @@ fn network(dice: &Dice) -> CreateNetwork {
         reservations: if c % 5 == 0 { vec![(format!("c{}", b % 4), ip("10.0.0.5"))] } else { Vec::new() },
         force: b % 4 == 0,
         multicast: b % 4 != 1,
+        discover: if a % 3 == 0 { Vec::new() } else { vec!["traefik.".to_owned()] },
         ..named(&format!("net{}", a % 4))
     }
 }
@@ -471,6 +473,8 @@ fn command(state: &State, dice: &Dice) -> Command {
             description: (c % 2 == 0).then(|| "x".repeat(usize::from(a) % 2)),
             encrypted: (a % 3 == 0).then_some(c % 4 != 0),
             skip: (c % 5 == 0).then_some(node).into_iter().collect(),
+            discover: (a % 2 == 0)
+                .then(|| LabelPrefixes { prefixes: vec![["off", "caddy"][usize::from(c) % 2].into()] }),
         }),
         11 => Command::RemoveNetwork { network: pick(state.networks.keys().copied(), a, NetworkId(9999)) },
         12..=18 => Command::CreateEndpoint(endpoint(state, dice)),
