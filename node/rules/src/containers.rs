@@ -1,6 +1,7 @@
 //! Containers and their labels, as the engine and the cluster know them. All features build on this view.
 //!
 //! - [`seen`]: networks and containers as an engine reports them
+//! - [`inventory`]: the same in more detail, for discovery
 //! - [`table`]: containers and addresses that this node owns
 //! - [`labels`], [`compose`]: Pontoon's labels, and the labels that Docker Compose sets
 //! - [`facts`]: facts that this node knows without the cluster
@@ -14,6 +15,7 @@ pub mod compose;
 pub mod declarations;
 pub mod facts;
 pub mod ineffective;
+pub mod inventory;
 pub mod labels;
 pub mod seen;
 pub mod table;

@@ -5,9 +5,11 @@
 //! - [`policy`]: connections that the containers of a network may make
 //! - [`movable`]: addresses that pass between containers
 //! - [`multicast`]: frames to all hosts
+//! - [`discovery`]: the containers of all hosts, in the form of Docker's API
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches of the encryption
 //! - [`preflight`]: requests that the state would accept, but that cannot work on the hosts
 
+pub mod discovery;
 pub mod dns;
 pub mod movable;
 pub mod multicast;

@@ -1,0 +1,325 @@
+//! The containers and the networks that a caller sees. Local containers come from the inventory, and the others from
+//! their listings.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::IpAddr;
+
+use pontoon_model::discovery::{ListedContainer, Listing, MAX_LISTING_BYTES, has_prefix};
+use pontoon_model::id::NodeId;
+use pontoon_model::object::{Endpoint, Network};
+
+use super::container::Container;
+use super::error::ApiError;
+use super::listings::{is_shared, shared, shared_labels};
+use super::scope::{Scope, Sources};
+use crate::containers::inventory::{Attachment, Description, Inventory, NetworkDescription};
+
+/// Label with the name of a container's node. Prometheus can take it for the host of a target.
+const NODE_LABEL: &str = "com.docker.pontoon.node";
+
+/// What a caller sees.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct View {
+    /// Name of this node.
+    pub(super) node: String,
+    /// Containers, the newest first, as Docker lists them.
+    pub(super) containers: Vec<Container>,
+    /// Networks, sorted by name.
+    pub(super) networks: Vec<NetworkDescription>,
+    /// Position of each container, by id.
+    positions: BTreeMap<String, usize>,
+    /// Prefixes of the shared labels on any network of the caller.
+    prefixes: Vec<String>,
+}
+
+impl View {
+    /// Returns the view of a scope.
+    ///
+    /// # Errors
+    ///
+    /// The node has not read its engine yet.
+    pub fn of(sources: &Sources<'_>, scope: &Scope) -> Result<Self, ApiError> {
+        let mut builder = Builder::new(sources, sources.inventory()?, scope);
+        builder.add_local_containers();
+        builder.add_remote_containers();
+        Ok(builder.finish())
+    }
+
+    /// Returns the container with this full id.
+    pub(super) fn get(&self, id: &str) -> Option<&Container> {
+        Some(&self.containers[*self.positions.get(id)?])
+    }
+
+    /// Returns the containers whose id begins with a text.
+    pub(super) fn with_id_prefix(&self, start: &str) -> Vec<&Container> {
+        let found = self.positions.range(start.to_owned()..).take_while(|(id, _)| id.starts_with(start));
+        found.map(|(_, position)| &self.containers[*position]).collect()
+    }
+
+    /// Finds a container as Docker does: by its id, then by its name, then by the beginning of its id. A name can be
+    /// in use on several hosts; a running container then comes first, and then a local one.
+    pub(super) fn find(&self, wanted: &str) -> Result<&Container, ApiError> {
+        if let Some(found) = self.get(wanted) {
+            return Ok(found);
+        }
+
+        let name = wanted.strip_prefix('/').unwrap_or(wanted);
+        let named = self.containers.iter().filter(|container| container.listed().name == name);
+        if let Some(found) = named.min_by_key(|container| (!container.listed().is_up(), !container.is_local)) {
+            return Ok(found);
+        }
+
+        match self.with_id_prefix(wanted)[..] {
+            [only] if !wanted.is_empty() => Ok(only),
+            [_, _, ..] => {
+                Err(ApiError::bad_request(format!("several containers have an id that begins with {wanted}")))
+            }
+            _ => Err(ApiError::new(ApiError::NOT_FOUND, format!("No such container: {wanted}"))),
+        }
+    }
+
+    /// Returns whether containers in this view can have a label.
+    pub(super) fn can_have_label(&self, key: &str) -> bool {
+        key == NODE_LABEL || is_shared(key, &self.prefixes)
+    }
+}
+
+/// A network that the caller is on.
+struct VisibleNetwork<'a> {
+    in_engine: &'a NetworkDescription,
+    /// `None`: a network of another driver.
+    in_cluster: Option<&'a Network>,
+}
+
+/// A view under construction.
+struct Builder<'a> {
+    sources: &'a Sources<'a>,
+    inventory: &'a Inventory,
+    networks: Vec<VisibleNetwork<'a>>,
+    /// Prefixes of all visible networks. They count for the containers on bridges.
+    prefixes: Vec<String>,
+    /// Ids of the containers that a service of a visible network has drained.
+    drained: BTreeSet<&'a String>,
+    containers: BTreeMap<String, Container>,
+}
+
+impl<'a> Builder<'a> {
+    fn new(sources: &'a Sources<'a>, inventory: &'a Inventory, scope: &Scope) -> Self {
+        let state = sources.state;
+        let mut networks = Vec::new();
+        let mut prefixes = Vec::new();
+        let mut drained = BTreeSet::new();
+
+        for (id, engine_id) in &scope.networks {
+            let Some((network, in_engine)) = state.networks.get(id).zip(inventory.networks.get(engine_id)) else {
+                continue;
+            };
+            networks.push(VisibleNetwork { in_engine, in_cluster: Some(network) });
+            prefixes.extend(network.discover.iter().cloned());
+            drained.extend(state.services_of(*id).flat_map(|service| &service.drained));
+        }
+
+        let bridges = scope.bridges.iter().filter_map(|id| inventory.networks.get(id));
+        networks.extend(bridges.map(|in_engine| VisibleNetwork { in_engine, in_cluster: None }));
+        Self { sources, inventory, networks, prefixes, drained, containers: BTreeMap::new() }
+    }
+
+    fn add_local_containers(&mut self) {
+        let inventory = self.inventory;
+        let sidecars = inventory.sidecars();
+
+        for owner in inventory.containers.values() {
+            let Some((description, prefixes)) = self.visible_part(owner) else { continue };
+            let withdrawn = self.own_reason(&owner.listed);
+            self.add(description, self.sources.me, withdrawn);
+
+            for sidecar in sidecars.get(&*owner.listed.id).into_iter().flatten() {
+                let description =
+                    Description { listed: shared(&sidecar.listed, &prefixes), ..Description::clone(sidecar) };
+                self.add(description, self.sources.me, withdrawn);
+            }
+        }
+    }
+
+    /// Returns what the caller may see of a local container, and the prefixes of its labels. `None`: nothing.
+    fn visible_part(&self, container: &Description) -> Option<(Description, Vec<String>)> {
+        let mut attachments = BTreeMap::new();
+        let mut prefixes = Vec::new();
+
+        for (name, attachment) in &container.attachments {
+            let Some(visible) = self.networks.iter().find(|known| attachment.leads_to(name, known.in_engine)) else {
+                continue;
+            };
+            // The other hosts get no listing above the limit, and each proxy must see the same.
+            let is_too_large =
+                |network: &Network| shared(&container.listed, &network.discover).size() > MAX_LISTING_BYTES;
+            if visible.in_cluster.is_some_and(is_too_large) {
+                return None;
+            }
+
+            attachments.insert(name.clone(), attachment.clone());
+            prefixes.extend_from_slice(visible.in_cluster.map_or(&self.prefixes, |network| &network.discover));
+        }
+
+        // Proxies reach a container on the host's network through the host. Only its labels say that it wants that.
+        let has_shared_prefix = || container.listed.labels.keys().any(|key| has_prefix(key, &self.prefixes));
+        if container.network_mode == "host" && has_shared_prefix() {
+            attachments.clone_from(&container.attachments);
+            prefixes.clone_from(&self.prefixes);
+        }
+
+        let description = Description {
+            listed: shared(&container.listed, &prefixes),
+            network_mode: visible_mode(&container.network_mode, &attachments)?,
+            exposed: container.exposed.clone(),
+            published: container.published.clone(),
+            attachments,
+        };
+        Some((description, prefixes))
+    }
+
+    fn add_remote_containers(&mut self) {
+        let Sources { state, me, .. } = *self.sources;
+        let networks = self.networks.iter().filter_map(|visible| Some((visible.in_cluster?, visible.in_engine)));
+
+        for (network, in_engine) in networks.collect::<Vec<_>>() {
+            for listing in state.listings_of(network.id) {
+                let endpoint = state.endpoints.get(&listing.endpoint);
+                if let Some(endpoint) = endpoint.filter(|endpoint| endpoint.node != me && listing.describes(endpoint)) {
+                    self.add_listing(listing, endpoint, network, in_engine);
+                }
+            }
+        }
+    }
+
+    /// Adds the containers behind an endpoint of another host. The ports that they publish there would mislead a tool
+    /// here, so no listing has them.
+    fn add_listing(
+        &mut self,
+        listing: &Listing,
+        endpoint: &Endpoint,
+        network: &Network,
+        in_engine: &NetworkDescription,
+    ) {
+        let Some(owner) = listing.containers.first() else { return };
+        let is_current = listing.is_current(endpoint);
+        let withdrawn = self.host_reason(endpoint).or_else(|| self.own_reason(owner));
+
+        for listed in &listing.containers {
+            let mut description = Description {
+                // A host that is down cannot follow a change of the prefixes.
+                listed: shared(listed, &network.discover),
+                network_mode: format!("container:{}", owner.id),
+                exposed: listed.service.ports.iter().map(|(protocol, number)| format!("{number}/{protocol}")).collect(),
+                ..Description::default()
+            };
+
+            if !is_current && (listed.is_up() || listed.status == ListedContainer::STOPPING) {
+                "exited".clone_into(&mut description.listed.status);
+            }
+            if listed.id == owner.id {
+                let attachment = remote_attachment(endpoint, network, in_engine, is_current);
+                description.network_mode.clone_from(&in_engine.name);
+                description.attachments.insert(in_engine.name.clone(), attachment);
+            }
+            self.add(description, endpoint.node, withdrawn);
+        }
+    }
+
+    /// Returns the reason why the host of an endpoint is out of reach.
+    fn host_reason(&self, endpoint: &Endpoint) -> Option<&'static str> {
+        if self.sources.dead.contains(&endpoint.node) {
+            return Some("host down");
+        }
+        self.sources.doubts.about(self.sources.state, endpoint).map(|_| "unreachable")
+    }
+
+    /// Returns the reason why a container must get no further requests, although it runs.
+    fn own_reason(&self, container: &ListedContainer) -> Option<&'static str> {
+        if container.status == ListedContainer::STOPPING {
+            return Some("stopping");
+        }
+        self.drained.contains(&container.id).then_some("drained")
+    }
+
+    /// Adds a container. A container of another host comes once for each of its networks.
+    fn add(&mut self, mut description: Description, node: NodeId, withdrawn: Option<&'static str>) {
+        description.listed.labels.insert(NODE_LABEL.to_owned(), self.node_name(node));
+        let runs = description.listed.is_up() || description.listed.status == ListedContainer::STOPPING;
+        let withdrawn = withdrawn.or_else(|| self.own_reason(&description.listed)).filter(|_| runs);
+
+        let mut new = Container { description, is_local: node == self.sources.me, withdrawn };
+        if withdrawn.is_some() {
+            new.end();
+        }
+
+        let id = new.listed().id.clone();
+        let merged = match self.containers.remove(&id) {
+            Some(known) => known.merge(new),
+            None => new,
+        };
+        self.containers.insert(id, merged);
+    }
+
+    fn node_name(&self, node: NodeId) -> String {
+        self.sources.state.nodes.get(&node).map(|node| node.name.clone()).unwrap_or_default()
+    }
+
+    fn finish(self) -> View {
+        let node = self.node_name(self.sources.me);
+
+        let mut networks: Vec<NetworkDescription> =
+            self.networks.iter().map(|visible| visible.in_engine.clone()).collect();
+        for network in &mut networks {
+            network.labels = network.labels.as_ref().map(|labels| shared_labels(labels, &self.prefixes));
+        }
+        networks.sort_by(|a, b| a.name.cmp(&b.name));
+
+        let mut containers: Vec<Container> = self.containers.into_values().collect();
+        containers.sort_by_key(|container| Reverse(container.listed().created_ns));
+        let ids = containers.iter().map(|container| container.listed().id.clone());
+
+        View { node, positions: ids.zip(0..).collect(), containers, networks, prefixes: self.prefixes }
+    }
+}
+
+/// Returns a container's network mode, unless the mode names a network that the caller is not on. `None`: the container
+/// has no visible network.
+fn visible_mode(mode: &str, attachments: &BTreeMap<String, Attachment>) -> Option<String> {
+    let first = attachments.keys().next()?;
+    let is_visible = |(name, attachment): (&String, &Attachment)| {
+        name == mode || attachment.network_id == mode || mode == "default" && name == "bridge"
+    };
+
+    Some(if attachments.iter().any(is_visible) { mode.to_owned() } else { first.clone() })
+}
+
+/// Returns the connection of another host's container. Each engine has its own id for the network, and tools look up
+/// the id that they get, so the connection has the id of the local engine.
+fn remote_attachment(endpoint: &Endpoint, network: &Network, in_engine: &NetworkDescription, runs: bool) -> Attachment {
+    let mut attachment = Attachment {
+        network_id: in_engine.id.clone(),
+        aliases: Some(endpoint.aliases.clone()),
+        ..Attachment::default()
+    };
+    if !runs {
+        return attachment;
+    }
+
+    attachment.endpoint_id = endpoint.engine_id.clone().unwrap_or_default();
+    attachment.mac_address = endpoint.mac.to_string();
+    for (address, subnet) in endpoint.addresses.iter().zip(&network.subnets) {
+        match address {
+            IpAddr::V4(_) => {
+                attachment.address = address.to_string();
+                attachment.prefix_length = subnet.cidr.prefix_len();
+            }
+            IpAddr::V6(_) => {
+                attachment.address_ipv6 = address.to_string();
+                attachment.prefix_length_ipv6 = subnet.cidr.prefix_len();
+            }
+        }
+    }
+    attachment
+}
