@@ -17,6 +17,7 @@ use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
+use crate::discovery::report::ListingWriter;
 use crate::docker::foreign::ForeignSubnets;
 use crate::identity::lost::LostNodes;
 use crate::identity::{EVENTS, Membership, TunnelFolder};
@@ -31,7 +32,7 @@ use crate::member::monitors::{clock, drops, holders, hosts, lost, path_mtu, prob
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
-use crate::{diagnosis, dns, docker, services};
+use crate::{diagnosis, discovery, dns, docker, services};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
@@ -195,6 +196,8 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
         tokio::spawn(dns::run(member.clone(), daemon.names.clone(), daemon.tasks.task("names"))),
         tokio::spawn(ForeignSubnets::of(daemon).follow(member.clone())),
         tokio::spawn(docker::run(sync)),
+        tokio::spawn(discovery::views::catch_up(member.clone(), RECOVERY_TIMEOUT)),
+        spawn_periodic(member, daemon.tasks.task("discovery"), ListingWriter::new(daemon, member.clone())),
     ]);
     spawned
 }

@@ -1,5 +1,7 @@
 //! Shared state of the daemon's services.
 
+pub(crate) mod counts;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -12,6 +14,7 @@ use tokio::sync::{Mutex, SetOnce};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
+use self::counts::DiscoveryCounts;
 use crate::config::Config;
 use crate::dns::Resolver;
 use crate::engine::EngineFacts;
@@ -42,6 +45,8 @@ pub struct Daemon {
     pub(crate) foreign_subnets: Arc<parking_lot::Mutex<BTreeSet<IpNet>>>,
     /// DNS names of containers.
     pub(crate) names: Arc<Resolver>,
+    /// Counts of the discovery socket.
+    pub(crate) discovery: DiscoveryCounts,
     /// Data folder. The lock allows only one change of the cluster membership at a time.
     pub(crate) data: Mutex<DataDir>,
     member: RwLock<Option<Arc<Member>>>,
@@ -64,6 +69,7 @@ impl Daemon {
             engine: Arc::default(),
             foreign_subnets: Arc::default(),
             names: Arc::default(),
+            discovery: DiscoveryCounts::default(),
             data: Mutex::new(data),
             member: RwLock::new(None),
             renewal: parking_lot::Mutex::default(),

@@ -5,10 +5,12 @@ mod quorum;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ipnet::IpNet;
 use parking_lot::Mutex;
+use pontoon_rules::containers::inventory::Inventory;
 use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::command::CreateNetwork;
 use pontoon_store::model::id::{NetworkId, NodeId};
@@ -52,6 +54,8 @@ pub(crate) struct EngineFacts {
     pub(crate) carried_labels: Mutex<BTreeMap<String, Labels>>,
     /// Folder of the engine's data.
     pub(crate) root: Mutex<Option<PathBuf>>,
+    /// Containers and networks for discovery; `None` while no network has discovery, and until the engine is read.
+    pub(crate) inventory: watch::Sender<Option<Arc<Inventory>>>,
 }
 
 impl EngineFacts {

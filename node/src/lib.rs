@@ -9,6 +9,7 @@
 //! - [`reconcile`]: loop that applies the plan to the kernel
 //! - `docker`: Docker plugin, and synchronisation of networks and endpoints with the engine
 //! - `diagnosis`: probes, their traces, and advice for the firewall
+//! - `discovery`: read-only socket with Docker's API, for the containers of all hosts
 //! - `http`: status page and metrics
 //! - `dns`: DNS for containers across hosts
 //! - `systemd`: notifications, the watchdog, and the state of the host
@@ -23,6 +24,7 @@ mod compat;
 pub mod config;
 pub mod daemon;
 mod diagnosis;
+mod discovery;
 mod dns;
 mod docker;
 mod engine;
@@ -137,6 +139,7 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     let page = http::page::open(config.page).await?;
     let metrics = http::metrics::open(config.metrics).await?;
     let plugin = config.docker.as_ref().map(|docker| serve::bind_plugin(&docker.plugin)).transpose()?;
+    let discovery = serve::bind_discovery(&config)?;
     // Scripts wait for the admin socket, and then expect the other listeners.
     let admin = serve::bind_admin(&config.socket)?;
     let config = Config { listen: address, ..config };
@@ -163,6 +166,7 @@ async fn run_daemon(config: Config) -> Result<(), RunError> {
     tokio::spawn(lifecycle::copy::watch(daemon.clone()));
     tokio::spawn(http::page::run(daemon.clone(), page));
     tokio::spawn(http::metrics::run(daemon.clone(), metrics));
+    tokio::spawn(discovery::serve(daemon.clone(), discovery));
     systemd::notify(NotifyState::Ready);
     tokio::spawn(systemd::feed_watchdog(daemon.clone()));
 

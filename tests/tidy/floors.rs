@@ -20,6 +20,7 @@ const HOUSES: [(&str, &[&str]); 3] = [
             "lifecycle",
             "background",
             "diagnosis",
+            "discovery",
             "systemd",
             "docker",
             "daemon",

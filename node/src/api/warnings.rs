@@ -9,7 +9,7 @@ use pontoon_rules::containers::ineffective::idle_labels;
 use pontoon_rules::diagnosis::doctor::{self, Check, ClusterView, Finding, narrow_paths, overflow};
 use pontoon_rules::diagnosis::paths;
 use pontoon_rules::diagnosis::verdict::Reach;
-use pontoon_rules::features::{movable, policy, services};
+use pontoon_rules::features::{discovery, movable, policy, services};
 use pontoon_store::model::id::{NodeId, RaftId};
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
@@ -59,6 +59,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
 
     warnings.extend(encryption::warnings(state));
     warnings.extend(limited(idle_labels(state), "labels"));
+    warnings.extend(limited(discovery::listings::conflicts(state).into_iter(), "discovery"));
 
     let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
     let of_policies = policy::warnings(state, |_| true).into_iter().chain(policy::audited(state));

@@ -9,6 +9,7 @@ use hyper::{Method, StatusCode};
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use pontoon_rules::containers::inventory::{Description, NetworkDescription};
 use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{
@@ -25,6 +26,7 @@ use thiserror::Error;
 use tracing::warn;
 
 use super::api::{Api, ApiError};
+use super::described::Described;
 use super::listed::{self, EndpointSettings, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 
@@ -365,6 +367,20 @@ impl Engine {
             Err(error) if error.is_not_found() => Ok(None),
             found => found.map(Some).map_err(failed(format!("inspect {container}"))),
         }
+    }
+
+    /// Inspects a container for discovery.
+    pub(super) async fn describe(&self, container: &str) -> Result<Description, EngineError> {
+        let found = self.api.get::<Described>(&format!("/containers/{}/json", encoded(container))).await;
+        found.map(Description::from).map_err(failed(format!("inspect {container}")))
+    }
+
+    /// Lists the networks for discovery, by id.
+    pub(super) async fn describe_networks(&self) -> Result<BTreeMap<String, NetworkDescription>, EngineError> {
+        let networks: Vec<NetworkDescription> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+
+        let marked = networks.into_iter().map(|found| NetworkDescription { ours: found.driver == DRIVER, ..found });
+        Ok(marked.map(|network| (network.id.clone(), network)).collect())
     }
 
     /// Starts a stopped container.

@@ -448,7 +448,7 @@ impl Inspection {
 }
 
 /// Parses an exposed port such as `53/udp` or `80`.
-fn parse_port(text: &str) -> Option<Port> {
+pub(super) fn parse_port(text: &str) -> Option<Port> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     Some(Port { private_port: number.parse().ok()?, protocol: protocol.to_ascii_lowercase(), ..Port::default() })
 }

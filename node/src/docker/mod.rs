@@ -8,10 +8,11 @@
 //! - `watcher`: follows the engine's events, and scans its networks and containers
 //! - `exits`: containers that end by themselves
 //! - `ignored`: settings of containers that have no effect
+//! - `inventory`: the details of the containers that discovery serves
 //! - `context`: dependencies of the sync loop
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
-//! - `checks`: checks of the engine and of the plugin socket for `pontoon doctor`
+//! - `checks`: checks of the engine and of the sockets for `pontoon doctor`; `mounts` finds the discovery socket's mounts
 //! - `runs`: single containers, for `pontoon why`
 //! - `plugin`: plugin socket
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
@@ -21,7 +22,8 @@
 //! - `legacy`: starts and stops in a cluster with a node of an earlier release
 //! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
 //! - `driver`: checks and parsers that the driver's calls share
-//! - `engine`: client of the engine's API; `listed` has the objects, `ports` their ports, and `api` the transport
+//! - `engine`: client of the engine's API; `listed` and `described` have the objects, `ports` their ports, and `api`
+//!   the transport
 //! - `wire`: messages of the plugin socket
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
@@ -31,6 +33,7 @@ mod address_wait;
 mod api;
 mod checks;
 mod context;
+mod described;
 mod driver;
 mod endpoint;
 mod engine;
@@ -39,10 +42,12 @@ pub(crate) mod foreign;
 mod handles;
 mod identity;
 mod ignored;
+mod inventory;
 mod ipam;
 mod leave;
 mod legacy;
 mod listed;
+mod mounts;
 mod network;
 mod plugin;
 mod ports;
@@ -55,7 +60,10 @@ mod sync;
 mod watcher;
 mod wire;
 
-pub(crate) use checks::{engine as survey_engine, plugin as survey_plugin, read_pools, settings as read_settings};
+pub(crate) use checks::{
+    discovery as survey_discovery, engine as survey_engine, plugin as survey_plugin, read_pools,
+    settings as read_settings,
+};
 pub(crate) use context::EngineSync;
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;

@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use pontoon_rules::containers::seen::{Observation, SeenEngine};
 use pontoon_rules::engine::{has_lost_health, is_name};
 use pontoon_store::model::container::Health;
+use pontoon_store::model::state::State;
 use tokio::sync::{Mutex, Notify, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
@@ -20,6 +21,7 @@ use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
 use super::ignored::IgnoredSettings;
+use super::inventory::InventoryKeeper;
 use super::listed::Event;
 use crate::engine::Starts;
 
@@ -50,6 +52,7 @@ pub(super) struct EngineWatcher<'a> {
     scanning: Mutex<()>,
     pending: PendingEvents,
     exits: ExitQueue,
+    inventory: InventoryKeeper,
     /// Begin of the connection. The engine's log of health checks before this time can be outdated.
     connected: Timestamp,
 }
@@ -65,6 +68,7 @@ impl<'a> EngineWatcher<'a> {
             scanning: Mutex::new(()),
             pending: PendingEvents::default(),
             exits: ExitQueue::default(),
+            inventory: InventoryKeeper::new(),
             connected: Timestamp::now(),
         };
 
@@ -92,6 +96,7 @@ impl<'a> EngineWatcher<'a> {
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
 
         self.sync.resolver.observed(observed.clone());
+        self.inventory.scanned(&observed, &scope);
         let containers = &observed.seen.containers;
         member.reverted.keep_unstarted(|id| containers.iter().any(|container| container.id == id && container.stopped));
 
@@ -127,13 +132,14 @@ impl<'a> EngineWatcher<'a> {
         }
     }
 
-    /// Keeps the scans, the warnings about the engine's settings, and the exits of containers current.
+    /// Keeps the scans, the warnings about the engine's settings, the exits of containers and the inventory current.
     pub(super) async fn follow(&self) -> Result<Infallible, EngineError> {
         let ended = ended_backends(&self.latest.borrow().observed.seen);
 
         tokio::select! {
             biased;
             failure = self.keep_scanning() => failure,
+            failure = self.inventory.follow(self.sync, self.engine, || self.latest.borrow().observed.clone()) => failure,
             never = self.warn_of_ignored_settings() => Ok(never),
             never = self.exits.follow(self.engine, &self.sync.member, ended) => Ok(never),
         }
@@ -206,8 +212,9 @@ impl<'a> EngineWatcher<'a> {
         note_start(starts, event);
         self.exits.note(event);
 
-        // A scan of the empty scope lists nothing, but marks the stopping containers for the services.
-        if self.pending.note_signal(event) && !self.sync.member.state().services.is_empty() {
+        // A scan of the empty scope lists nothing, but marks the stopping containers for services and discovery.
+        let needs_signals = |state: &State| !state.services.is_empty() || state.has_discovery();
+        if self.pending.note_signal(event) && needs_signals(&self.sync.member.state()) {
             self.pending.add(ScanScope::default(), event);
         }
 

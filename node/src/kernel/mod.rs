@@ -6,6 +6,7 @@
 
 mod address;
 mod bpf;
+mod client;
 pub(crate) mod connection;
 pub(crate) mod container_files;
 mod container_sockets;
@@ -41,6 +42,7 @@ mod wireguard;
 
 use std::net::IpAddr;
 
+pub(crate) use client::{ClientNamespace, client_namespace, is_host_process};
 pub(crate) use container_sockets::{MAX_SOCKETS, listeners, sockets_in, unaccepted};
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
 pub(crate) use echo::answer_times;

@@ -167,7 +167,7 @@ impl Namespace {
 
 /// Returns a namespace's key: the host's boot id and the kernel's cookie. The kernel reuses no cookie before a
 /// reboot. Kernels before 5.14 have no cookie: the key then has the inode, which a later namespace can get again.
-fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelError> {
+pub(super) fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelError> {
     let boot = boot_id()?;
 
     let cookie = match cookie(socket) {

@@ -14,7 +14,7 @@ pub(crate) mod vote;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -62,6 +62,8 @@ pub struct Member {
     pub(crate) reverted: Arc<RevertedChanges>,
     pub(crate) events: Arc<events::Events>,
     pub(crate) monitors: monitors::Monitors,
+    /// True once the member knows enough after its start to tell tools which containers run.
+    pub(crate) has_caught_up: AtomicBool,
     /// Ends the background tasks.
     stop: CancellationToken,
     /// `None` before the tasks start, and after they have ended.
@@ -112,6 +114,7 @@ impl Member {
             reverted: carried.reverted,
             events: carried.events,
             monitors: monitors::Monitors::default(),
+            has_caught_up: AtomicBool::new(false),
             stop,
             background: Mutex::new(None),
         }

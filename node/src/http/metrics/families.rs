@@ -21,6 +21,7 @@ use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::Registry;
 
 use super::usage::{AccessUsage, ByNetwork, Usage, by_state};
+use crate::daemon::counts::DiscoveryCounts;
 use crate::dns::Counts;
 
 /// Data for the metrics.
@@ -32,6 +33,8 @@ pub(super) struct MetricsData {
     pub(super) watching: Watching,
     /// Counters of DNS queries; `None` without Docker.
     pub(super) names: Option<Counts>,
+    /// Counts of the discovery socket; `None` without Docker.
+    pub(super) discovery: Option<DiscoveryCounts>,
     /// Data about the cluster; `None` if the node is in no cluster.
     pub(super) member: Option<MemberData>,
 }
@@ -72,6 +75,9 @@ pub(super) fn text(data: &MetricsData) -> String {
     families.daemon(data);
     if let Some(counts) = &data.names {
         families.names(counts);
+    }
+    if let Some(counts) = &data.discovery {
+        families.discovery(counts);
     }
     if let Some(member) = &data.member {
         let peers = listed_peers(&data.status);
@@ -186,6 +192,15 @@ impl MetricFamilies {
         self.registry.register("pontoon_dns_answers", help, counts.answers.clone());
         let help = "Time to answer a DNS query, in seconds, by source of the answer";
         self.registry.register("pontoon_dns_seconds", help, counts.seconds.clone());
+    }
+
+    fn discovery(&mut self, counts: &DiscoveryCounts) {
+        let help = "Answers of the discovery socket, by status code";
+        self.registry.register("pontoon_discovery_requests", help, counts.requests.clone());
+        let help = "Open connections of the discovery socket";
+        self.registry.register("pontoon_discovery_connections", help, counts.connections.clone());
+        let help = "Containers of this host that discovery hides, because their labels are past a limit";
+        self.registry.register("pontoon_discovery_hidden_containers", help, counts.hidden.clone());
     }
 
     fn raft(&mut self, status: &v1::StatusResponse, member: &MemberData) {
@@ -359,6 +374,11 @@ impl MetricFamilies {
         self.by_state("pontoon_nodes", "Nodes of the cluster, by state", by_state::<v1::NodeState>(states));
 
         self.gauge("pontoon_networks", "Networks of the cluster", member.usage.networks as u64);
+        self.gauge(
+            "pontoon_discovery_listings",
+            "Endpoints with a listing for discovery",
+            member.usage.listings as u64,
+        );
         self.by_network("pontoon_endpoints", "Endpoints, by network and state", &member.usage.endpoints);
         self.by_network("pontoon_leases", "Leases, by network and state", &member.usage.leases);
 

@@ -129,6 +129,7 @@ async fn collect(daemon: &Daemon) -> MetricsData {
         member: member.map(|member| in_cluster(&member, &status, engine)),
         watching: daemon.slot.watching().clone(),
         names: daemon.config.docker.as_ref().map(|_| daemon.names.counts.clone()),
+        discovery: daemon.config.docker.as_ref().map(|_| daemon.discovery.clone()),
         status,
     }
 }

@@ -83,6 +83,7 @@ fn three_nodes() -> MetricsData {
     let task = |state: v1::TaskState| v1::TaskStatus { state: state.into(), ..Default::default() };
     let known = MetricsData {
         names: Some(Counts::default()),
+        discovery: Some(Default::default()),
         status: v1::StatusResponse {
             version: "0.1.0".into(),
             cluster_id: "00ff".into(),

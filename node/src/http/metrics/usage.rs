@@ -28,6 +28,8 @@ pub(super) struct NetworkAndState {
 pub(super) struct Usage {
     /// Number of networks.
     pub(super) networks: usize,
+    /// Number of listings for discovery.
+    pub(super) listings: usize,
     /// For each network name: true if the network is encrypted, and has finished its switch.
     pub(super) encrypted: BTreeMap<String, bool>,
     /// Number of endpoints.
@@ -49,6 +51,7 @@ impl Usage {
 
         Self {
             networks: state.networks.len(),
+            listings: state.listings.len(),
             encrypted: encrypted.collect(),
             endpoints: count(state, endpoints),
             leases: count(state, leases),

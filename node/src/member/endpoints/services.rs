@@ -6,7 +6,7 @@ use std::sync::atomic::AtomicBool;
 
 use parking_lot::Mutex;
 use pontoon_rules::containers::facts::{BackendFacts, ContainerFacts, Fence};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 /// Data that the tasks for services share with the reconcile loop, DNS and the API.
 #[derive(Debug, Default)]
@@ -16,6 +16,8 @@ pub(crate) struct OwnServices {
     fences: Mutex<Vec<Fence>>,
     /// Wakes the task that gathers the facts.
     pub(crate) changed: Notify,
+    /// Wakes the streams of discovery when the dead hosts or the broken paths may have changed.
+    pub(crate) reach: watch::Sender<()>,
     /// Problems for `status`, by their source.
     notes: Mutex<BTreeMap<&'static str, Vec<String>>>,
     /// Locked during a change of a host link, so that an unused link does not end together with a new exposure.
@@ -25,6 +27,12 @@ pub(crate) struct OwnServices {
 }
 
 impl OwnServices {
+    /// Passes a new result about another host on to services, names and discovery.
+    pub(crate) fn announce_reach(&self) {
+        self.changed.notify_one();
+        self.reach.send_replace(());
+    }
+
     pub(crate) fn facts(&self) -> Arc<ContainerFacts> {
         self.facts.lock().clone()
     }

@@ -113,7 +113,7 @@ async fn confirm_returns(member: &Member, slot: &StoreSlot) {
     let confirm = |node: NodeId| async move {
         if returns::confirms(member, slot, node).await {
             hosts.results.lock().unconfirmed.remove(&node);
-            member.local_endpoints.services.changed.notify_one();
+            member.local_endpoints.services.announce_reach();
         }
     };
 
@@ -207,7 +207,7 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
     };
 
     if member.monitors.hosts.record(id, outage) {
-        member.local_endpoints.services.changed.notify_one();
+        member.local_endpoints.services.announce_reach();
         info!(node = name, ?outage, "the test of a host has a new result");
     }
     waiting

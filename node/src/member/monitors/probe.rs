@@ -153,8 +153,9 @@ impl Member {
         }
     }
 
-    /// Passes new results of the probes on to services and names.
+    /// Passes new results of the probes on to services, names and discovery.
     pub(super) fn announce_doubts(&self) {
+        self.local_endpoints.services.reach.send_replace(());
         if self.doubts() != self.local_endpoints.services.facts().doubts {
             self.local_endpoints.services.changed.notify_one();
         }

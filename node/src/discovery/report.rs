@@ -1,0 +1,96 @@
+//! Writes the listings of this host's containers into its table. From there, they reach the other hosts as the rows do.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_rules::containers::inventory::Inventory;
+use pontoon_rules::containers::table::{Event, Table};
+use pontoon_rules::features::discovery::listings::{self, ListingChanges};
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::rt;
+use tokio::sync::watch;
+
+use crate::daemon::Daemon;
+use crate::daemon::counts::DiscoveryCounts;
+use crate::error::DaemonError;
+use crate::member::Member;
+use crate::periodic::{PERIOD, Periodic, changed};
+
+/// Source of the warnings about hidden containers.
+const NOTES: &str = "discovery";
+
+/// The task that writes the listings.
+pub(crate) struct ListingWriter {
+    member: Arc<Member>,
+    counts: DiscoveryCounts,
+    inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    changes: rt::watch::Receiver<LogIndex>,
+    /// Inputs of the latest successful run. Most writes in a cluster change none of them.
+    done: Option<Inputs>,
+}
+
+/// Everything that the listings of this host depend on.
+#[derive(PartialEq)]
+struct Inputs {
+    inventory: Arc<Inventory>,
+    table: Arc<Table>,
+    prefixes: BTreeMap<NetworkId, Vec<String>>,
+}
+
+impl Periodic for ListingWriter {
+    const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+    async fn run(&mut self) -> Result<Duration, DaemonError> {
+        let inputs = self.inputs();
+        if inputs == self.done {
+            return Ok(PERIOD);
+        }
+
+        let ListingChanges { listings, hidden } = match &inputs {
+            Some(inputs) => listings::changes(&self.member.store().state(), &inputs.table, &inputs.inventory),
+            None => ListingChanges::default(),
+        };
+        self.counts.hidden.set(hidden.len() as u64);
+        self.member.local_endpoints.services.set_notes(NOTES, hidden.into_values());
+
+        for (network, listings) in listings {
+            match self.member.record(network, Event::Listed(listings)).await {
+                // The network may have gone in the meantime.
+                Err(error) if !error.is_not_found() => return Err(error),
+                _ => {}
+            }
+        }
+
+        self.done = inputs;
+        Ok(PERIOD)
+    }
+
+    async fn wake(&mut self) {
+        let has_inventory = self.inventory.borrow().is_some();
+        tokio::select! {
+            () = changed(&mut self.inventory) => {}
+            () = changed(&mut self.changes), if has_inventory => {}
+        }
+    }
+}
+
+impl ListingWriter {
+    pub(crate) fn new(daemon: &Daemon, member: Arc<Member>) -> Self {
+        let inventory = daemon.engine.inventory.subscribe();
+        Self { counts: daemon.discovery.clone(), inventory, changes: member.changes(), member, done: None }
+    }
+
+    /// Returns the present inputs; `None` without discovery, and until the node has read its engine.
+    fn inputs(&mut self) -> Option<Inputs> {
+        self.changes.borrow_and_update();
+        let inventory = self.inventory.borrow_and_update().clone()?;
+        let table = self.member.table()?;
+
+        let state = self.member.store().state();
+        let networks = state.networks.values().filter(|network| !network.discover.is_empty());
+        let prefixes = networks.map(|network| (network.id, network.discover.clone())).collect();
+        Some(Inputs { inventory, table, prefixes })
+    }
+}

@@ -1,0 +1,214 @@
+//! Keeps the [`Inventory`] for discovery, while some network has discovery. The task inspects each container once after
+//! each change, beside the scans, so that discovery never delays the start of a container.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::StreamExt;
+use futures::stream::FuturesUnordered;
+use parking_lot::Mutex;
+use pontoon_rules::containers::inventory::{Description, Inventory, NetworkDescription};
+use pontoon_rules::containers::seen::{Observation, SeenContainer, SeenNetwork};
+use pontoon_store::model::discovery::ListedContainer;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::context::EngineSync;
+use super::engine::{Engine, EngineError, ScanScope};
+use crate::periodic::changed;
+
+/// Maximum number of inspections at a time. The engine answers for a starting container only after the start.
+const MAX_INSPECTIONS: usize = 8;
+/// Maximum time for an inspection. A container that hangs in the engine must not keep the others out of the inventory.
+const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay before a failed inspection is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Keeps the inventory of one engine, for the time of one connection.
+#[derive(Debug)]
+pub(super) struct InventoryKeeper {
+    /// The latest scan; `None` while no network has discovery.
+    observed: watch::Sender<Option<Arc<Observation>>>,
+    /// Containers with events since their latest inspection. Two scans can be equal although an inspection between them
+    /// has seen another state.
+    touched: Mutex<BTreeSet<String>>,
+}
+
+/// The containers as far as they are inspected.
+#[derive(Default)]
+struct Inspections {
+    /// Latest description of each container, by id.
+    described: BTreeMap<String, Arc<Description>>,
+    /// Each container as the scan before its description had it. A container without an entry needs an inspection.
+    basis: BTreeMap<String, SeenContainer>,
+    /// Containers with an inspection in progress.
+    running: BTreeSet<String>,
+    /// Containers whose first inspection has not ended, successfully or not.
+    untried: BTreeSet<String>,
+    /// The engine's ids of the endpoints whose container has got its stop signal.
+    signalled: BTreeSet<String>,
+}
+
+impl InventoryKeeper {
+    pub(super) fn new() -> Self {
+        Self { observed: watch::Sender::new(None), touched: Mutex::default() }
+    }
+
+    /// Takes the result of a scan.
+    pub(super) fn scanned(&self, observed: &Arc<Observation>, scope: &ScanScope) {
+        if self.observed.borrow().is_none() {
+            return;
+        }
+
+        if let ScanScope::Only(ids) = scope {
+            self.touched.lock().extend(ids.iter().cloned());
+        }
+        self.observed.send_replace(Some(observed.clone()));
+    }
+
+    /// Keeps the inventory whenever some network has discovery. `latest` returns the latest scan.
+    pub(super) async fn follow(
+        &self,
+        sync: &EngineSync,
+        engine: &Engine,
+        latest: impl Fn() -> Arc<Observation>,
+    ) -> Result<Infallible, EngineError> {
+        loop {
+            if !sync.member.store().state().has_discovery() {
+                self.observed.send_replace(None);
+                sync.facts.inventory.send_if_modified(|inventory| inventory.take().is_some());
+                until_discovery_is(sync, true).await;
+            }
+
+            self.observed.send_replace(Some(latest()));
+            tokio::select! {
+                failure = self.keep(sync, engine) => return failure,
+                () = until_discovery_is(sync, false) => {}
+            }
+        }
+    }
+
+    async fn keep(&self, sync: &EngineSync, engine: &Engine) -> Result<Infallible, EngineError> {
+        let mut scans = self.observed.subscribe();
+        let mut inspections = Inspections::default();
+        let mut answers = FuturesUnordered::new();
+        let mut networks = BTreeMap::new();
+        let mut seen_networks: Option<Vec<SeenNetwork>> = None;
+
+        loop {
+            let observed = scans.borrow_and_update().clone().unwrap_or_default();
+            if seen_networks.is_none() {
+                inspections.untried = observed.seen.containers.iter().map(|container| container.id.clone()).collect();
+            }
+            if seen_networks.as_ref() != Some(&observed.seen.networks) {
+                networks = engine.describe_networks().await?;
+                seen_networks = Some(observed.seen.networks.clone());
+            }
+
+            let touched = std::mem::take(&mut *self.touched.lock());
+            for container in inspections.begin(&observed, &touched) {
+                answers.push(inspect(engine, container));
+            }
+            inspections.note_signals(&observed);
+
+            // A part of the containers would look like the end of the others.
+            if inspections.untried.is_empty() {
+                publish(sync, inspections.inventory(&networks));
+            }
+
+            tokio::select! {
+                () = changed(&mut scans) => {}
+                Some((id, found)) = answers.next() => inspections.end(id, found),
+            }
+        }
+    }
+}
+
+impl Inspections {
+    /// Forgets the removed containers. Returns the ids of the containers to inspect now.
+    fn begin(&mut self, observed: &Observation, touched: &BTreeSet<String>) -> Vec<String> {
+        let present: BTreeMap<&String, &SeenContainer> =
+            observed.seen.containers.iter().map(|container| (&container.id, container)).collect();
+        self.described.retain(|id, _| present.contains_key(id));
+        self.untried.retain(|id| present.contains_key(id));
+        self.basis.retain(|id, basis| !touched.contains(id) && present.get(id).is_some_and(|now| *now == basis));
+
+        let mut due: Vec<&SeenContainer> = present.into_values().collect();
+        due.retain(|container| !self.basis.contains_key(&container.id) && !self.running.contains(&container.id));
+        // Containers that fail again and again must leave places for the first inspection of the others.
+        due.sort_by_key(|container| !self.untried.contains(&container.id));
+        due.truncate(MAX_INSPECTIONS - self.running.len());
+
+        for container in &due {
+            self.running.insert(container.id.clone());
+            self.basis.insert(container.id.clone(), SeenContainer::clone(container));
+        }
+        due.into_iter().map(|container| container.id.clone()).collect()
+    }
+
+    /// Records the result of an inspection. After a failure, the earlier description stays until the next attempt.
+    fn end(&mut self, id: String, found: Option<Description>) {
+        self.running.remove(&id);
+        self.untried.remove(&id);
+
+        match found {
+            Some(description) => drop(self.described.insert(id, Arc::new(description))),
+            None => drop(self.basis.remove(&id)),
+        }
+    }
+
+    /// Records the stop signals in a scan, because no inspection shows them. A scan loses an endpoint before the
+    /// description does, and the container must not seem to run again in between.
+    fn note_signals(&mut self, observed: &Observation) {
+        let attachments = self.described.values().flat_map(|container| container.attachments.values());
+        let described: BTreeSet<&String> = attachments.map(|attachment| &attachment.endpoint_id).collect();
+        self.signalled.retain(|endpoint| described.contains(endpoint));
+
+        let stopping = observed.inspected.iter().filter(|(_, facts)| facts.stopping);
+        self.signalled.extend(stopping.map(|(endpoint, _)| endpoint.clone()));
+    }
+
+    fn inventory(&self, networks: &BTreeMap<String, NetworkDescription>) -> Inventory {
+        let mut containers = self.described.clone();
+
+        for container in containers.values_mut().filter(|container| container.listed.is_up()) {
+            if container.attachments.values().any(|attachment| self.signalled.contains(&attachment.endpoint_id)) {
+                ListedContainer::STOPPING.clone_into(&mut Arc::make_mut(container).listed.status);
+            }
+        }
+        Inventory { containers, networks: networks.clone() }
+    }
+}
+
+/// Inspects a container. Returns its id, and no description if the inspection must be repeated.
+async fn inspect(engine: &Engine, id: String) -> (String, Option<Description>) {
+    match timeout(INSPECTION_TIMEOUT, engine.describe(&id)).await {
+        Ok(Ok(description)) => return (id, Some(description)),
+        // The next scan ends the attempts for a removed container.
+        Ok(Err(error)) => debug!(%error, "cannot read a container for discovery"),
+        Err(_) => debug!(container = id, "Docker does not describe a container for discovery in time"),
+    }
+
+    sleep(RETRY_DELAY).await;
+    (id, None)
+}
+
+fn publish(sync: &EngineSync, new: Inventory) {
+    sync.facts.inventory.send_if_modified(|inventory| {
+        let has_changed = inventory.as_deref() != Some(&new);
+        if has_changed {
+            *inventory = Some(Arc::new(new));
+        }
+        has_changed
+    });
+}
+
+async fn until_discovery_is(sync: &EngineSync, is_on: bool) {
+    let mut changes = sync.member.changes();
+    while sync.member.store().state().has_discovery() != is_on {
+        changed(&mut changes).await;
+    }
+}
