@@ -39,6 +39,12 @@ const DEFAULT_METRICS_PORT: u16 = DEFAULT_PEER_PORT + 2;
 /// Default socket of Docker's API.
 const DOCKER_SOCKET: &str = "/run/docker.sock";
 
+/// Default socket of the Docker plugin.
+const PLUGIN_SOCKET: &str = "/run/docker/plugins/pontoon.sock";
+
+/// Default discovery socket. Containers may mount the folder, so the folder must not contain the admin socket.
+const DISCOVERY_SOCKET: &str = "/run/pontoon-discovery/docker.sock";
+
 /// Maximum length of the namespace's name, in bytes.
 const MAX_NETNS_NAME: usize = 200;
 
@@ -163,6 +169,12 @@ pub struct Options {
     #[arg(long, env = "PONTOON_DOCKER_PLUGIN", value_name = "PATH")]
     pub docker_plugin: Option<PathBuf>,
 
+    /// Read-only socket with Docker's API that shows the containers of all hosts; "off": no socket [default:
+    /// /run/pontoon-discovery/docker.sock]
+    #[arg(long, env = "PONTOON_DISCOVERY_SOCKET", value_name = "PATH|off")]
+    #[serde(default, deserialize_with = "from_file")]
+    pub discovery_socket: Option<PathBuf>,
+
     /// Address and port of the status page for browsers; "off": no page [default: 127.0.0.1:7301]
     #[arg(long, env = "PONTOON_PAGE", value_name = "ADDR:PORT|off")]
     #[serde(default, deserialize_with = "from_file")]
@@ -244,6 +256,24 @@ pub struct DockerConfig {
     pub socket: PathBuf,
     /// Socket of this daemon's Docker plugin.
     pub plugin: PathBuf,
+    /// Discovery socket. `None`: the daemon serves no discovery.
+    pub discovery: Option<DiscoveryConfig>,
+}
+
+impl DockerConfig {
+    /// Returns whether the plugin socket has its default path. Only one daemon of a host can have this path.
+    pub(crate) fn has_default_plugin(&self) -> bool {
+        self.plugin == Path::new(PLUGIN_SOCKET)
+    }
+}
+
+/// Path of the discovery socket.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DiscoveryConfig {
+    /// Path of the socket.
+    pub path: PathBuf,
+    /// True if an option sets the path. The daemon then does not start if the path is not available.
+    pub given: bool,
 }
 
 /// Address of the status page.
@@ -259,6 +289,11 @@ impl Config {
     /// Returns the names that this daemon uses in the host's kernel.
     pub fn names(&self) -> KernelNames {
         KernelNames { netns: self.netns.clone(), gateway: self.gateway_bridge.clone() }
+    }
+
+    /// Returns the discovery socket. `None`: the socket is off, or the daemon does not work with Docker.
+    pub fn discovery(&self) -> Option<&DiscoveryConfig> {
+        self.docker.as_ref()?.discovery.as_ref()
     }
 }
 
@@ -280,6 +315,7 @@ impl fmt::Display for Config {
             ("fast_path", or_off(self.fast_path.then(|| "on".to_owned()))),
             ("docker", or_off(self.docker.as_ref().map(|docker| path(&docker.socket)))),
             ("docker_plugin", self.docker.as_ref().map(|docker| path(&docker.plugin))),
+            ("discovery_socket", or_off(self.discovery().map(|discovery| path(&discovery.path)))),
             ("page", or_off(self.page.map(|page| page.address.to_string()))),
             ("metrics", or_off(self.metrics.map(|address| address.to_string()))),
             ("log_format", Some(format!("{:?}", self.log_format).to_lowercase())),
@@ -365,7 +401,11 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),
         fast_path: given.fast_path.or(file.fast_path) != Some(Switch::Off),
-        docker: docker(given.docker.or(file.docker), given.docker_plugin.or(file.docker_plugin)),
+        docker: docker(
+            given.docker.or(file.docker),
+            given.docker_plugin.or(file.docker_plugin),
+            discovery(given.discovery_socket.or(file.discovery_socket))?,
+        ),
         page: page(given.page.or(file.page))?,
         metrics: metrics(given.metrics.or(file.metrics))?,
         log_format: given.log_format.or(file.log_format).unwrap_or_default(),
@@ -386,14 +426,35 @@ fn socket_path(given: Option<PathBuf>, default: &str) -> PathBuf {
 }
 
 /// Returns the sockets for Docker. Instead of a path, `socket` may be `off`, or `on` for the default socket.
-fn docker(socket: Option<PathBuf>, plugin: Option<PathBuf>) -> Option<DockerConfig> {
-    let plugin = socket_path(plugin, "/run/docker/plugins/pontoon.sock");
+fn docker(
+    socket: Option<PathBuf>,
+    plugin: Option<PathBuf>,
+    discovery: Option<DiscoveryConfig>,
+) -> Option<DockerConfig> {
+    let plugin = socket_path(plugin, PLUGIN_SOCKET);
     let socket = socket_path(socket, DOCKER_SOCKET);
 
     match switch(&socket.to_string_lossy()) {
-        Ok(true) => Some(DockerConfig { socket: DOCKER_SOCKET.into(), plugin }),
+        Ok(true) => Some(DockerConfig { socket: DOCKER_SOCKET.into(), plugin, discovery }),
         Ok(false) => None,
-        Err(_) => Some(DockerConfig { socket, plugin }),
+        Err(_) => Some(DockerConfig { socket, plugin, discovery }),
+    }
+}
+
+/// Returns the discovery socket. Instead of a path, `option` may be `off`, or `on` for the default path.
+fn discovery(option: Option<PathBuf>) -> Result<Option<DiscoveryConfig>, ConfigError> {
+    let given = option.is_some();
+    let path = socket_path(option, DISCOVERY_SOCKET);
+    let value = path.to_string_lossy().into_owned();
+
+    match switch(&value) {
+        Ok(true) => Ok(Some(DiscoveryConfig { path: DISCOVERY_SOCKET.into(), given })),
+        Ok(false) => Ok(None),
+        Err(_) if path.is_absolute() && !value.ends_with('/') => Ok(Some(DiscoveryConfig { path, given })),
+        Err(_) => {
+            let why = "use the absolute path of a file, such as /run/pontoon-discovery/docker.sock, or off";
+            Err(ConfigError::Value { option: "discovery-socket", value, why })
+        }
     }
 }
 

@@ -1,4 +1,5 @@
-//! Listeners of the daemon: the admin socket, the plugin socket, the peer port, the status page and the metrics port.
+//! Listeners of the daemon: the admin socket, the plugin socket, the discovery socket, the peer port, the status page
+//! and the metrics port.
 
 mod authority;
 
@@ -42,7 +43,7 @@ use tokio_util::sync::CancellationToken;
 use tonic::transport::Server;
 use tonic_health::pb::health_server::HealthServer;
 use tower::layer::layer_fn;
-use tracing::warn;
+use tracing::{info, warn};
 
 use crate::api::access::Access;
 use crate::api::address::Addresses;
@@ -64,6 +65,7 @@ use crate::api::token::Tokens;
 use crate::api::warnings;
 use crate::api::watch::Watch;
 use crate::api::why::Explanations;
+use crate::config::{Config, DiscoveryConfig};
 use crate::daemon::Daemon;
 use authority::AdminConnection;
 
@@ -81,8 +83,11 @@ const KEEPALIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Maximum number of concurrent requests and watchers per connection to the admin socket. Further requests wait.
 const MAX_STREAMS: u32 = 4_096;
 
-/// Umask during the creation of a unix socket. The socket gets mode 0660: for the owner and the group.
-const SOCKET_UMASK: Mode = Mode::from_bits_truncate(0o117);
+/// Umask for a unix socket with mode 0660: for the owner and the group.
+const GROUP_UMASK: Mode = Mode::from_bits_truncate(0o117);
+
+/// Umask for a unix socket with mode 0666: for all users.
+const PUBLIC_UMASK: Mode = Mode::from_bits_truncate(0o111);
 
 /// Unix socket of the daemon.
 #[derive(Debug)]
@@ -91,13 +96,21 @@ pub struct DaemonSocket {
     name: &'static str,
     /// Command-line option with the path.
     option: &'static str,
+    /// Umask during the creation of the socket.
+    umask: Mode,
 }
 
-const ADMIN: DaemonSocket = DaemonSocket { name: "admin", option: "--socket" };
-const PLUGIN: DaemonSocket = DaemonSocket { name: "Docker plugin", option: "--docker-plugin" };
+const ADMIN: DaemonSocket = DaemonSocket { name: "admin", option: "--socket", umask: GROUP_UMASK };
+const PLUGIN: DaemonSocket = DaemonSocket { name: "Docker plugin", option: "--docker-plugin", umask: GROUP_UMASK };
+
+/// Tools run as any user of their container. The caller's network namespace, not the mode, restricts the answers.
+const DISCOVERY: DaemonSocket = DaemonSocket { name: "discovery", option: "--discovery-socket", umask: PUBLIC_UMASK };
 
 /// Name of a plugin socket that the supervisor passes (`FileDescriptorName=` of a socket unit).
 const PASSED_PLUGIN: &str = "docker-plugin";
+
+/// Name of a discovery socket that the supervisor passes.
+const PASSED_DISCOVERY: &str = "discovery";
 
 /// Errors of the daemon's listeners.
 #[derive(Debug, Error)]
@@ -170,6 +183,15 @@ pub enum ServeError {
          as pontoond-docker.socket does, or no socket"
     )]
     Passed {
+        /// Error of the check.
+        source: io::Error,
+    },
+    /// The file descriptor from the supervisor cannot be used as discovery socket.
+    #[error(
+        "cannot serve discovery at the socket passed as {PASSED_DISCOVERY}: {source}; pass a listening unix stream \
+         socket, as pontoond-discovery.socket does, or no socket"
+    )]
+    PassedDiscovery {
         /// Error of the check.
         source: io::Error,
     },
@@ -269,6 +291,44 @@ pub fn bind_plugin(path: &Path) -> Result<UnixListener, ServeError> {
     }
 }
 
+/// Opens the discovery socket, for all users. Prefers a socket from the supervisor, because the mounts of that socket
+/// survive a restart of the daemon. Returns `None` if the socket is off, or if the default path is not available. Must
+/// be called only once, and after [`bind_plugin`], which stops a second daemon.
+pub(crate) fn bind_discovery(config: &Config) -> Result<Option<UnixListener>, ServeError> {
+    let Some(docker) = &config.docker else { return Ok(None) };
+    let Some(discovery) = &docker.discovery else { return Ok(None) };
+
+    open_discovery(discovery, docker.has_default_plugin()).or_else(|error| {
+        if discovery.given {
+            return Err(error);
+        }
+
+        // Earlier releases started without this socket, so an upgrade must not need the default path.
+        warn!("serving no discovery: {error}");
+        Ok(None)
+    })
+}
+
+/// Takes the supervisor's discovery socket, or creates the socket. `is_main_daemon`: true if this daemon has the
+/// default plugin socket. Another daemon may be a test instance, and must leave the default path to the main daemon.
+fn open_discovery(discovery: &DiscoveryConfig, is_main_daemon: bool) -> Result<Option<UnixListener>, ServeError> {
+    let unusable = |source| ServeError::PassedDiscovery { source };
+    if let Some(fd) = passed(PASSED_DISCOVERY).map_err(unusable)? {
+        return listener(fd).map(Some).map_err(unusable);
+    }
+
+    if !discovery.given && !is_main_daemon {
+        info!("serving no discovery: with --docker-plugin, name the socket with --discovery-socket");
+        return Ok(None);
+    }
+
+    // `docker run -v` creates an empty folder at a missing path. `bind_unix` reports all other obstacles.
+    if std::fs::remove_dir(&discovery.path).is_ok() {
+        info!(path = %discovery.path.display(), "replacing an empty folder with the discovery socket");
+    }
+    bind_unix(&discovery.path, &DISCOVERY).map(Some)
+}
+
 /// Returns the file descriptor that the supervisor has passed under this name (sd_listen_fds(3)).
 #[allow(unsafe_code, reason = "a descriptor from the environment is a number")]
 fn passed(name: &str) -> io::Result<Option<OwnedFd>> {
@@ -312,7 +372,7 @@ fn bind_unix(path: &Path, socket: &'static DaemonSocket) -> Result<UnixListener,
 
     // The umask gives the socket its final mode at once, so no other user can connect early. The umask applies to the
     // whole process, which creates no other file in the meantime.
-    let before = umask(SOCKET_UMASK);
+    let before = umask(socket.umask);
     let listener = UnixListener::bind(path);
     umask(before);
     listener.map_err(failed)
@@ -402,7 +462,10 @@ pub async fn serve_admin(
 mod tests {
     use std::os::unix::net;
 
+    use clap::Parser;
+
     use super::*;
+    use crate::config::{CommandLine, load};
 
     #[tokio::test]
     async fn only_a_listening_unix_stream_socket_is_taken() {
@@ -436,6 +499,51 @@ mod tests {
         let error = bind_unix(&file, &ADMIN).unwrap_err().to_string();
         assert!(error.contains("is not a socket") && error.contains("--socket"), "{error}");
         assert_eq!(std::fs::read_to_string(&file).unwrap(), "of somebody");
+    }
+
+    /// Returns the configuration of a daemon with this discovery socket.
+    fn with_discovery(path: &Path, given: bool) -> Config {
+        let mut config = load(CommandLine::parse_from(["pontoond", "--config", "/dev/null"])).unwrap();
+        config.docker.as_mut().unwrap().discovery = Some(DiscoveryConfig { path: path.into(), given });
+        config
+    }
+
+    #[tokio::test]
+    async fn the_discovery_socket_is_public_and_replaces_only_an_empty_folder() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("docker.sock");
+        let config = with_discovery(&path, true);
+
+        std::fs::create_dir_all(path.join("notes")).unwrap();
+        assert!(matches!(bind_discovery(&config), Err(ServeError::NoSocket { .. })));
+
+        std::fs::remove_dir(path.join("notes")).unwrap();
+        assert!(bind_discovery(&config).unwrap().is_some());
+        assert_eq!(std::fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o666);
+    }
+
+    #[tokio::test]
+    async fn a_taken_discovery_socket_stops_the_daemon_only_if_an_option_names_the_path() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("docker.sock");
+        let _first = bind_discovery(&with_discovery(&path, false)).unwrap().unwrap();
+
+        assert!(bind_discovery(&with_discovery(&path, false)).unwrap().is_none());
+        assert!(matches!(bind_discovery(&with_discovery(&path, true)), Err(ServeError::UnixInUse { .. })));
+    }
+
+    #[tokio::test]
+    async fn a_daemon_with_another_plugin_socket_leaves_the_default_discovery_socket_alone() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("docker.sock");
+
+        for given in [false, true] {
+            let mut config = with_discovery(&path, given);
+            config.docker.as_mut().unwrap().plugin = dir.path().join("plugin.sock");
+
+            assert_eq!(bind_discovery(&config).unwrap().is_some(), given);
+            assert_eq!(path.exists(), given);
+        }
     }
 
     #[test]

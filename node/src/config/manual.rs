@@ -8,7 +8,7 @@ use clap::{Args, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-use super::{Arguments, DEFAULT_FILE, Options};
+use super::{Arguments, DEFAULT_FILE, DISCOVERY_SOCKET, Options};
 
 const ABOUT: &str = "pontoond connects the containers of this host with the containers of other hosts. A new daemon \
                      belongs to no cluster: pontoon init creates a cluster, and pontoon join adds the host to a \
@@ -17,13 +17,14 @@ const ABOUT: &str = "pontoond connects the containers of this host with the cont
 const PRIORITY: &str = "A flag has priority over an environment variable, the variable over the configuration file, \
                         and the file over the default.";
 
-const FILES: [(&str, &str); 3] = [
+const FILES: [(&str, &str); 4] = [
     (DEFAULT_FILE, "Configuration, see pontoon.toml(5). The file is optional."),
     (
         "/var/lib/pontoon",
         "Keys, certificates and the replica of the cluster's state. Never copy this folder to another host.",
     ),
     ("/run/pontoon/pontoon.sock", "Admin socket, for root and the group pontoon."),
+    (DISCOVERY_SOCKET, "Discovery socket, for containers that read Docker's API."),
 ];
 
 const SIGNALS: [(&str, &str); 2] = [

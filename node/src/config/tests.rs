@@ -44,6 +44,18 @@ fn the_page_is_at_loopback_elsewhere_or_nowhere() {
 }
 
 #[test]
+fn the_discovery_socket_needs_docker_and_can_be_moved() {
+    let socket = |file: &str| resolve(Options::default(), parse(file).unwrap()).unwrap().discovery().cloned();
+    let at = |path: &str, given| Some(DiscoveryConfig { path: path.into(), given });
+
+    assert_eq!(socket(""), at(DISCOVERY_SOCKET, false));
+    assert_eq!(socket("discovery_socket = true"), at(DISCOVERY_SOCKET, true));
+    assert_eq!(socket("discovery_socket = 'unix:///run/a/b.sock'"), at("/run/a/b.sock", true));
+    assert_eq!(socket("discovery_socket = 'off'"), None);
+    assert_eq!(socket("discovery_socket = '/run/a/b.sock'\ndocker = 'off'"), None);
+}
+
+#[test]
 fn metrics_are_nowhere_unless_asked_for() {
     let metrics = |given: Option<&str>, file: &str| {
         let given = Options { metrics: given.map(str::to_owned), ..Options::default() };
@@ -66,8 +78,7 @@ fn the_packaged_file_shows_the_defaults() {
         .collect();
     let shown = resolve(Options::default(), parse(&keys).unwrap()).unwrap();
     let default = resolve(Options::default(), parse(file).unwrap()).unwrap();
-    assert_eq!(shown.page.unwrap().address, default.page.unwrap().address);
-    assert_eq!(format!("{:?}", Config { page: None, ..shown }), format!("{:?}", Config { page: None, ..default }));
+    assert_eq!(shown.to_string(), default.to_string());
 }
 
 #[test]
@@ -130,6 +141,9 @@ fn values_out_of_range_are_refused_by_name() {
         ("page = '7301'", "page"),
         ("page = ''", "page"),
         ("metrics = '7302'", "metrics"),
+        ("discovery_socket = 'disabled'", "discovery-socket"),
+        ("discovery_socket = 'tcp://127.0.0.1:2375'", "discovery-socket"),
+        ("discovery_socket = '/run/pontoon-discovery/'", "discovery-socket"),
         ("log_level = 'openraft=loud'", "log-level"),
     ];
     for (text, option) in wrong {

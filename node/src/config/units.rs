@@ -5,7 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 const SERVICE: &str = include_str!("../../../packaging/pontoond.service");
-const SOCKET: &str = include_str!("../../../packaging/pontoond-docker.socket");
+const PLUGIN_SOCKET: &str = include_str!("../../../packaging/pontoond-docker.socket");
+const DISCOVERY_SOCKET: &str = include_str!("../../../packaging/pontoond-discovery.socket");
 const GROUP: &str = include_str!("../../../packaging/pontoon.sysusers");
 
 /// Path of the daemon in [`SERVICE`].
@@ -22,7 +23,8 @@ pub fn write(folder: &Path, program: &Path) -> io::Result<Vec<PathBuf>> {
 
     Ok(vec![
         write_file(&folder.join("systemd/system"), "pontoond.service", &service)?,
-        write_file(&folder.join("systemd/system"), "pontoond-docker.socket", SOCKET)?,
+        write_file(&folder.join("systemd/system"), "pontoond-docker.socket", PLUGIN_SOCKET)?,
+        write_file(&folder.join("systemd/system"), "pontoond-discovery.socket", DISCOVERY_SOCKET)?,
         write_file(&folder.join("sysusers.d"), "pontoon.conf", GROUP)?,
     ])
 }
