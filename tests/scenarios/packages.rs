@@ -1,7 +1,9 @@
 //! The packages on hosts that boot Debian: installation as in README.md, upgrade, removal.
 
 use std::fs;
+use std::io::{Read, Write};
 use std::net::IpAddr;
+use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -17,6 +19,9 @@ use serde_json::Value;
 const README_SECTION: &str = "Connect two hosts";
 /// Time limit for all commands in this section.
 const README_LIMIT: Duration = Duration::from_secs(60);
+
+/// Default path of the discovery socket.
+const DISCOVERY: &str = "/run/pontoon-discovery/docker.sock";
 
 /// Stands for `curl`: copies a file of the release from a folder of the host.
 const CURL: &str = r#"#!/bin/sh
@@ -129,15 +134,45 @@ fn check_service(machine: &Machine) -> Result<()> {
         |group: &str| format!("HOME=/ setpriv --reuid nobody --regid {group} --clear-groups pontoon status -o json");
     machine.run(&user("pontoon"))?;
     fails_with(machine.run(&user("nogroup")), "DAEMON_DENIED")?;
+    ping_discovery(machine)
+}
+
+/// Checks that systemd has the discovery socket, and that the daemon answers there.
+fn ping_discovery(machine: &Machine) -> Result<()> {
+    machine.run("systemctl is-active pontoond-discovery.socket")?;
+
+    let mut stream = UnixStream::connect(machine.path(DISCOVERY))?;
+    stream.set_read_timeout(Some(README_LIMIT))?;
+    stream.write_all(b"GET /_ping HTTP/1.1\r\nHost: docker\r\nConnection: close\r\n\r\n")?;
+
+    let mut answer = String::new();
+    stream.read_to_string(&mut answer)?;
+    ensure!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     Ok(())
 }
 
-/// Installs a newer package, and checks that the daemon restarts once and that Docker's socket stays open.
+/// Checks that `doctor` accepts a mount of the discovery socket after an upgrade, and finds the mount dead after a stop
+/// of the socket's unit.
+fn doctor_finds_a_dead_mount(machine: &Machine) -> Result<()> {
+    let healthy = "pontoon status --wait; pontoon doctor -o json | grep 'and has 1 mount'";
+    machine.run(healthy)?;
+
+    machine.run("systemctl stop pontoond pontoond-docker.socket; systemctl start pontoond; pontoon status --wait")?;
+    let output = machine.run("! pontoon doctor -o json")?;
+    ensure!(output.contains("proxy has a dead mount") && output.contains("docker restart proxy"), "{output}");
+
+    machine.run(&format!("docker restart --time 0 proxy; {healthy}; docker rm --force proxy")).map(drop)
+}
+
+/// Installs a newer package, and checks that the daemon restarts once and that the sockets stay open.
 fn upgrade(machine: &Machine, command: &str) -> Result<()> {
-    let state = "stat --format %i /run/docker/plugins/pontoon.sock; systemctl show --property NRestarts pontoond";
-    let before = machine.run(state)?;
+    let sockets = format!("/run/docker/plugins/pontoon.sock {DISCOVERY}");
+    let state = format!("stat --format %i {sockets}; systemctl show --property NRestarts pontoond");
+    let before = machine.run(&state)?;
     machine.run(command)?;
-    ensure!(machine.run(state)? == before, "the socket of Docker's requests was closed, or the daemon has crashed");
+    ensure!(machine.run(&state)? == before, "a socket was closed, or the daemon has crashed");
+
+    ping_discovery(machine)?;
     wait_for("the second start in the journal", README_LIMIT, || {
         let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
         ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
@@ -205,7 +240,7 @@ fn bad_days(machine: &Machine) -> Result<()> {
 fn leftovers(lab: &Lab, machine: &Machine, host: usize) -> Result<String> {
     let files = machine.run(
         "find / -xdev -path /release -prune -o -name '*pontoon*' -print
-        ls -d /run/pontoon /run/netns/pontoon /run/docker/plugins/pontoon.sock 2>/dev/null || true
+        ls -d /run/pontoon /run/pontoon-discovery /run/netns/pontoon /run/docker/plugins/pontoon.sock 2>/dev/null || true
         getent group pontoon || true
         docker network ls --quiet --filter driver=pontoon",
     )?;
@@ -241,9 +276,11 @@ fn life_of_a_package(suite: &str, afterwards: fn(&Lab, &[Machine]) -> Result<()>
     let web = machines[0].container("web")?;
     let ping = |name: &str| Pinger::start(&web, address, lab.dir().join(name));
 
+    machines[1].run(&format!("docker run --detach --name proxy -v {DISCOVERY}:/var/run/docker.sock busybox"))?;
     let pinger = ping("upgrade")?;
     machines.iter().try_for_each(|machine| upgrade(machine, UPGRADE_DEB))?;
     pinger.lost_nothing(100)?;
+    doctor_finds_a_dead_mount(&machines[1])?;
 
     let pinger = ping("removal")?;
     machines[1].run("apt-get remove -y pontoon")?;

@@ -12,8 +12,8 @@ use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::dataplane::fast_path::data_paths;
 use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
-    self, Check, ClusterView, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting, HostSurvey, PathSizes,
-    PluginSurvey, peer_port, vxlan_port,
+    self, Check, ClusterView, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
+    HostSurvey, PathSizes, PluginSurvey, peer_port, vxlan_port,
 };
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
@@ -23,6 +23,7 @@ use tonic::{Request, Response, Status};
 use super::ping::ping;
 use super::status::{self, Answers};
 use super::{LOG_HINT, firewall, warnings};
+use crate::config::DockerConfig;
 use crate::daemon::Daemon;
 use crate::diagnosis::{advice, blocking, locate};
 use crate::member::Member;
@@ -77,6 +78,8 @@ struct DockerResults {
     engine: EngineSurvey,
     /// Answer at the plugin socket.
     plugin: PluginSurvey,
+    /// Answer at the discovery socket, and its mounts. `None`: the socket is off.
+    discovery: Option<DiscoverySurvey>,
 }
 
 /// Results of the test of packet sizes.
@@ -173,12 +176,7 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     let names = daemon.config.names();
     let port = port(daemon, member);
 
-    let docker = async {
-        let config = daemon.config.docker.as_ref()?;
-        let (engine, plugin) =
-            tokio::join!(docker::survey_engine(&config.socket), docker::survey_plugin(&config.plugin));
-        Some(DockerResults { engine, plugin })
-    };
+    let docker = OptionFuture::from(daemon.config.docker.as_ref().map(check_docker));
     let settings = async {
         let Some(config) = &daemon.config.docker else { return EngineSettings::default() };
         docker::read_settings(&config.socket).await
@@ -215,6 +213,17 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         answers,
     );
     CheckResults { host, features, docker, settings, greetings, paths, probes, wireguard, tunnels, answers }
+}
+
+/// Checks the engine, the plugin socket and the discovery socket at the same time.
+async fn check_docker(config: &DockerConfig) -> DockerResults {
+    let discovery = config.discovery.as_ref().map(|socket| docker::survey_discovery(&config.socket, &socket.path));
+    let (engine, plugin, discovery) = tokio::join!(
+        docker::survey_engine(&config.socket),
+        docker::survey_plugin(&config.plugin),
+        OptionFuture::from(discovery),
+    );
+    DockerResults { engine, plugin, discovery }
 }
 
 /// Tests the features that the cluster needs from the kernel. Blocks.
@@ -357,7 +366,8 @@ fn of_encryption(view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<
 }
 
 fn of_engine(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
-    let (Some(docker), Some(DockerResults { engine, plugin })) = (&daemon.config.docker, &results.docker) else {
+    let (Some(docker), Some(DockerResults { engine, plugin, discovery })) = (&daemon.config.docker, &results.docker)
+    else {
         return vec![doctor::engine("", None, false)];
     };
 
@@ -369,6 +379,7 @@ fn of_engine(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckRes
         let tasks = daemon.tasks.reports();
         let task_error = tasks.iter().find(|task| task.name == ENGINE_TASK).and_then(|task| task.last_error.as_deref());
         found.push(doctor::driver(plugin, engine, cluster, task_error));
+        found.extend(doctor::discovery(discovery.as_ref(), view.map(|view| view.state)));
     }
     found
 }

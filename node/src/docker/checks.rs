@@ -1,24 +1,27 @@
-//! Checks of the engine and of the plugin socket for `pontoon doctor`.
+//! Checks of the engine, the plugin socket and the discovery socket for `pontoon doctor`.
 
 use std::io;
 use std::os::unix::process::parent_id;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process;
 use std::time::Duration;
 
+use hyper::Method;
 use ipnet::IpNet;
-use pontoon_rules::diagnosis::doctor::{EngineSettings, EngineSurvey, PluginSurvey};
+use pontoon_rules::diagnosis::doctor::{DiscoverySurvey, EngineSettings, EngineSurvey, PluginSurvey};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::api::Api;
 use super::engine::{Engine, EngineError};
+use super::mounts::{self, resolved};
 use crate::daemon::Daemon;
 
 /// Timeout of the engine.
 const ENGINE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Timeout of the plugin socket.
-const PLUGIN_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of the plugin socket and of the discovery socket.
+const SOCKET_TIMEOUT: Duration = Duration::from_secs(2);
 /// Paths of the engine's program in the packages of distributions and of Docker.
 const ENGINE_PROGRAMS: [&str; 4] =
     ["/usr/bin/dockerd", "/usr/sbin/dockerd", "/usr/local/bin/dockerd", "/snap/bin/dockerd"];
@@ -73,10 +76,10 @@ pub(crate) async fn read_pools(daemon: &Daemon) -> Vec<IpNet> {
 pub(crate) async fn plugin(socket: &Path) -> PluginSurvey {
     let path = resolved(socket).display().to_string();
 
-    let problem = match timeout(PLUGIN_TIMEOUT, activate(socket)).await {
+    let problem = match timeout(SOCKET_TIMEOUT, activate(socket)).await {
         Ok(Ok(problem)) => problem,
         Ok(Err(error)) => Some(error.to_string()),
-        Err(_) => Some(format!("no answer within {} s", PLUGIN_TIMEOUT.as_secs())),
+        Err(_) => Some(format!("no answer within {} s", SOCKET_TIMEOUT.as_secs())),
     };
 
     let address = format!("unix://{path}");
@@ -87,13 +90,8 @@ pub(crate) async fn plugin(socket: &Path) -> PluginSurvey {
 /// Returns the problem with the plugin socket; `None` if this process responds as a driver.
 async fn activate(socket: &Path) -> io::Result<Option<String>> {
     let mut stream = UnixStream::connect(socket).await?;
-
-    // The peer of a connection is the process that opened the listener: this daemon, or the supervisor that passed the
-    // socket to this daemon.
-    if let Some(pid) = stream.peer_cred()?.pid()
-        && ![process::id(), parent_id()].contains(&pid.cast_unsigned())
-    {
-        return Ok(Some(format!("process {pid} uses the path")));
+    if let Some(problem) = foreign_listener(stream.peer_cred()?.pid()) {
+        return Ok(Some(problem));
     }
 
     // With HTTP/1.0, the server closes the connection after the answer.
@@ -106,11 +104,33 @@ async fn activate(socket: &Path) -> io::Result<Option<String>> {
     if is_driver { Ok(None) } else { Ok(Some(format!("the answer is {answer:?}"))) }
 }
 
-/// Returns the path with the links of its folder resolved: `/var/run` is `/run`.
-fn resolved(socket: &Path) -> PathBuf {
-    let folder = socket.parent().and_then(|folder| folder.canonicalize().ok());
-    match (folder, socket.file_name()) {
-        (Some(folder), Some(name)) => folder.join(name),
-        _ => socket.to_owned(),
+/// Returns a problem if another program has opened a socket. `listener`: the peer's process id in a connection.
+fn foreign_listener(listener: Option<i32>) -> Option<String> {
+    // The peer of a connection is the process that opened the listener: this daemon, or the supervisor that passed the
+    // socket to this daemon.
+    let pid = listener.filter(|pid| ![process::id(), parent_id()].contains(&pid.cast_unsigned()))?;
+    Some(format!("process {pid} uses the path"))
+}
+
+/// Sends a ping to the discovery socket, and asks the engine for the socket's mounts.
+pub(crate) async fn discovery(engine: &Path, socket: &Path) -> DiscoverySurvey {
+    let path = resolved(socket);
+    let (problem, mounts) =
+        tokio::join!(timeout(SOCKET_TIMEOUT, ping(&path)), timeout(ENGINE_TIMEOUT, mounts::of_socket(engine, &path)));
+
+    DiscoverySurvey {
+        path: path.display().to_string(),
+        problem: problem.unwrap_or_else(|_| Some(format!("no answer within {} s", SOCKET_TIMEOUT.as_secs()))),
+        mounts: mounts.unwrap_or_default(),
     }
+}
+
+/// Returns the problem with the discovery socket; `None` if this process responds.
+async fn ping(socket: &Path) -> Option<String> {
+    let api = Api::new(socket);
+    if let Some(problem) = foreign_listener(api.process().await) {
+        return Some(problem);
+    }
+
+    api.call(Method::GET, "/_ping", None).await.err().map(|error| error.to_string())
 }

@@ -3,7 +3,7 @@
 //!
 //! - `host`, `ports`, `firewall`: the kernel's features, forwarding, ports, and the commands for a firewall
 //! - `site`, `network`, `address`: pools, routes and addresses, and the limits of the kernel
-//! - `engine`: Docker and its driver
+//! - `engine`, `discovery`: Docker and its driver, and the discovery socket with its mounts
 //! - `cluster`, `loops`: the quorum, the peers, the clocks, and the daemon's tasks
 //! - `vxlan`, `encryption`, `path`, `speed`: the paths to the other hosts
 //!
@@ -11,6 +11,7 @@
 
 mod address;
 mod cluster;
+mod discovery;
 mod encryption;
 mod engine;
 mod firewall;
@@ -28,6 +29,7 @@ mod vxlan;
 
 pub use address::addresses;
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
+pub use discovery::{DiscoverySurvey, Inode, SocketMount, discovery};
 pub use encryption::{clear_packets, encryption, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineSurvey, PluginSurvey, docker_gateway, driver, engine};
 pub use firewall::{Filters, HostFirewall};
@@ -52,7 +54,7 @@ pub enum Check {
     Cluster,
     /// A majority of the voters answers.
     Quorum,
-    /// Docker answers.
+    /// Docker answers, and containers reach the discovery socket.
     Engine,
     /// Docker finds our drivers and has the cluster's networks.
     Driver,
