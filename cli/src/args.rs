@@ -319,7 +319,7 @@ pub(crate) enum NetworkCommand {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Change the encryption, MTU, labels or description of a network, also while containers run
+    /// Change the encryption, MTU, discovery, labels or description of a network, also while containers run
     Set(SetArgs),
     /// Remove unused networks
     #[command(visible_alias = "remove")]
@@ -362,6 +362,10 @@ pub(crate) struct CreateArgs {
     /// Carry multicast and broadcast between hosts; cannot be changed later
     #[arg(long)]
     pub(crate) multicast: bool,
+    /// Show the containers of all hosts on the discovery socket, with the labels that have this prefix, such as
+    /// traefik.; may be repeated, or have commas [default: off]
+    #[arg(long, value_name = "PREFIX", value_delimiter = ',')]
+    pub(crate) discover: Vec<String>,
     /// Label; may be repeated
     #[arg(long = "label", value_name = "KEY=VALUE", value_parser = label)]
     pub(crate) labels: Vec<Pair>,
@@ -397,6 +401,10 @@ pub(crate) struct SetArgs {
     /// Description; an empty text removes the description
     #[arg(long, group = "change", value_name = "TEXT")]
     pub(crate) description: Option<String>,
+    /// Prefix of the labels that the discovery socket shows, such as traefik.; may be repeated, or have commas;
+    /// replaces all prefixes; off ends the discovery
+    #[arg(long, group = "change", value_name = "PREFIX|off", value_delimiter = ',')]
+    pub(crate) discover: Vec<String>,
     /// Switch the encryption of the traffic between hosts; on lowers the MTU if necessary
     #[arg(long, group = "change", value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = switch)]
     pub(crate) encrypted: Option<bool>,
@@ -540,7 +548,7 @@ pub(crate) struct WatchArgs {
     /// Hide the objects of all other networks; may be repeated
     #[arg(long = "network", value_name = "NETWORK")]
     pub(crate) networks: Vec<String>,
-    /// Kind of objects to show; may be repeated [default: all permitted kinds except audited]
+    /// Kind of objects to show; may be repeated [default: all permitted kinds except audited and listing]
     #[arg(long = "kind", value_name = "KIND", value_parser = one_of::<KindArg>())]
     pub(crate) kinds: Vec<KindArg>,
     /// Show only changes after this index; 0 shows all existing objects first
@@ -584,6 +592,8 @@ pub(crate) enum KindArg {
     /// Movable addresses
     #[value(alias = "movable-address")]
     Address,
+    /// Containers as the discovery socket shows them; only for admins, because -o json prints the shared labels
+    Listing,
 }
 
 impl From<KindArg> for ObjectKind {

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot start its parts fails")]
 
+mod discovery;
 mod fake;
 mod policy;
 mod services;
@@ -92,6 +93,7 @@ fn create_prints_the_name_and_passes_everything_on() {
         description: String::new(),
         mtu_auto: false,
         multicast: false,
+        discover: Vec::new(),
     };
     assert_eq!(*daemon.seen.create.lock().unwrap(), Some(expected));
 }

@@ -244,6 +244,8 @@ const TYPED: &[(&str, &str)] = &[
     ("network create n --encrypted No --label foo", "network create n --encrypted=off --label foo="),
     ("network create n --ipv4=off --ipv6=true --internal=false", "network create n --ipv4=false --ipv6"),
     ("network create n --internal no --ipv6 yes", "network create n --ipv6"),
+    ("network create n --discover a.,b.", "network create n --discover a. --discover b."),
+    ("network set n --discover a.,b.", "network set n --discover a. --discover b."),
     ("network create n --multicast true", "network create n --multicast"),
     ("service create s --network n --sticky no", "service create s --network n"),
     ("publish add s 80,53/udp --nodes a,b", "publish add s 80 53/udp --nodes a --nodes b"),

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, ListNetworksRequest, Network, NetworkView,
-    ReadOptions, RemoveNetworkRequest, Reservation,
+    ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, LabelPrefixes, ListNetworksRequest, Network,
+    NetworkView, ReadOptions, RemoveNetworkRequest, Reservation,
 };
 use pontoon_proto::value;
 
@@ -36,6 +36,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         V0_2.added("--encrypted", args.encrypted == Some(true)),
         V0_3.added("--description", args.description.is_some()),
         V0_3.added("--multicast", args.multicast),
+        V0_3.added("--discover", has_prefix(&args.discover)),
         V0_3.added("a policy", args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL)),
         V0_3.added("--mtu auto", args.mtu == Some(0)),
         V0_3.added("a subnet by its size", args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/"))),
@@ -61,6 +62,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         description: args.description.clone().unwrap_or_default(),
         mtu_auto: args.mtu == Some(0),
         multicast: args.multicast,
+        discover: args.discover.clone(),
     };
 
     let waiting = format!("creating network {}", args.name);
@@ -72,6 +74,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
 
     // An old daemon ignores unknown fields, and still answers with success.
     check_encrypted(args.encrypted, answer.network.as_ref())?;
+    check_discovery(&args.discover, answer.network.as_ref())?;
     if args.multicast && answer.network.as_ref().is_some_and(|network| !network.multicast) {
         let consequence = format!("network {} exists, but has no multicast; remove the network", args.name);
         return Err(Failure::ignored(consequence));
@@ -93,6 +96,20 @@ fn check_encrypted(wanted: Option<bool>, network: Option<&Network>) -> Result<()
         Some(network) => Err(Failure::ignored(format!("network {} exists, but is not encrypted", network.name))),
         None => Ok(()),
     }
+}
+
+/// Checks that the daemon has understood a request for discovery.
+fn check_discovery(wanted: &[String], network: Option<&Network>) -> Result<(), Failure> {
+    match network.filter(|network| has_prefix(wanted) && network.discover.is_empty()) {
+        Some(network) => Err(Failure::ignored(format!("network {} exists, but has no discovery", network.name))),
+        None => Ok(()),
+    }
+}
+
+/// Returns whether the values of `--discover` ask for discovery. The daemon checks the prefixes.
+fn has_prefix(values: &[String]) -> bool {
+    let is_off = |word: &str| value::switch(word) == Ok(false) || word.eq_ignore_ascii_case("none");
+    !values.iter().flat_map(|text| text.split_whitespace()).all(is_off)
 }
 
 /// Returns whether a label of Pontoon is on, but in a form that version 0.2.0 reads as off.
@@ -143,7 +160,11 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
 
 async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let (set_labels, remove_labels) = LabelChange::split(&args.labels);
-    session.require(&[V0_3.added("a policy", set_labels.contains_key(render::network::POLICY_LABEL))]).await?;
+    let options = [
+        V0_3.added("a policy", set_labels.contains_key(render::network::POLICY_LABEL)),
+        V0_3.added("--discover", has_prefix(&args.discover)),
+    ];
+    session.require(&options).await?;
 
     let request = ConfigureNetworkRequest {
         network: args.network.clone(),
@@ -154,6 +175,7 @@ async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), F
         encrypted: args.encrypted,
         force: args.force.clone(),
         detach: args.detach,
+        discover: (!args.discover.is_empty()).then(|| LabelPrefixes { prefixes: args.discover.clone() }),
     };
 
     let kind = if args.encrypted.is_some() { Kind::WORK } else { Kind::WRITE };
@@ -167,6 +189,7 @@ async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), F
     }
 
     check_encrypted(args.encrypted, answer.network.as_ref())?;
+    check_discovery(&args.discover, answer.network.as_ref())?;
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.network, |network| &network.name)))
 }
 

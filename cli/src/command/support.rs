@@ -33,7 +33,7 @@ const HOST: [&str; 13] = [
     "cat /etc/os-release",
     "cat /etc/pontoon/pontoon.toml",
     "journalctl --unit=pontoond --lines=20000 --no-pager --output=short-iso",
-    "systemctl status --no-pager --full pontoond.service pontoond-docker.socket",
+    "systemctl status --no-pager --full pontoond.service pontoond-docker.socket pontoond-discovery.socket",
     "docker version",
     "docker network ls",
     "ip -details address",
@@ -58,7 +58,7 @@ const OVERLAY: [&str; 7] = [
 /// Name of the namespace with the overlay bridges, if the daemon does not answer.
 const DEFAULT_NETNS: &str = "pontoon";
 
-/// Kinds of objects in the file, besides [`KINDS_OF_V0_3`]. Tokens, admins and the audit log are left out.
+/// Kinds of objects in the file, besides [`KINDS_OF_V0_3`]. Tokens, admins, listings and the audit log are left out.
 const KINDS: [ObjectKind; 7] = [
     ObjectKind::Cluster,
     ObjectKind::Node,

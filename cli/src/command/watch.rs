@@ -11,7 +11,7 @@ use crate::output::Output;
 use crate::render::watch::{self, Names};
 use crate::session::{Kind, Session, V0_3};
 
-/// Kinds that a daemon before 0.3 refuses.
+/// Kinds that a daemon before 0.3 refuses, except listings: the support bundle has the objects of these kinds.
 pub(super) const KINDS_OF_V0_3: [ObjectKind; 5] = [
     ObjectKind::VirtualService,
     ObjectKind::Workload,
@@ -21,7 +21,7 @@ pub(super) const KINDS_OF_V0_3: [ObjectKind; 5] = [
 ];
 
 pub(super) async fn run(args: &WatchArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    let is_new = |kind: &KindArg| KINDS_OF_V0_3.contains(&(*kind).into());
+    let is_new = |kind: &KindArg| *kind == KindArg::Listing || KINDS_OF_V0_3.contains(&(*kind).into());
     session.require(&[V0_3.added("this --kind", args.kinds.iter().any(is_new))]).await?;
 
     let request = WatchRequest {

@@ -54,6 +54,7 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Created", since(network.created_ms, now)),
     ];
     lines.extend(network.multicast.then(|| ("Multicast", "yes".to_owned())));
+    lines.extend((!network.discover.is_empty()).then(|| ("Discovery", join(&network.discover))));
     lines.extend(network.labels.get(POLICY_LABEL).map(|mode| ("Policy", one_line(mode))));
     lines.extend((!network.description.is_empty()).then_some(("Description", network.description)));
     lines.extend(answer.data_path.iter().map(|path| ("Path", data_path(path))));

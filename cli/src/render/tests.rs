@@ -194,6 +194,13 @@ fn a_switch_shows_its_step_and_its_nodes() {
 }
 
 #[test]
+fn a_network_shows_the_prefixes_of_its_discovery() {
+    let network = Some(Network { discover: vec!["caddy".into(), "traefik.".into()], ..network() });
+    let answer = InspectNetworkResponse { network, ..Default::default() };
+    assert!(network::inspect(&answer, now()).contains("Discovery: caddy, traefik.\n"));
+}
+
+#[test]
 fn a_network_shows_multicast_and_its_policy() {
     let labels = [("pontoon.policy".into(), "audit".into())].into();
     let network = Some(Network { multicast: true, labels, ..network() });

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use pontoon_proto::one_line;
 use pontoon_proto::v1::object::Object as Kind;
 use pontoon_proto::v1::watch_response::Event;
 use pontoon_proto::v1::{
-    EndpointState, LeaseState, NodeState, Object, ObjectKey, ObjectKind, Role, VirtualService, WatchResponse,
+    EndpointState, LeaseState, ListedContainer, Listing, NodeState, Object, ObjectKey, ObjectKind, Role,
+    VirtualService, WatchResponse,
 };
 
 use super::{address, labels, list, name, or_none, quoted, service};
@@ -131,6 +133,9 @@ fn put(index: u64, verb: &str, object: &Object, names: &mut Names) -> String {
             let details = format!("{stopping}on network {network}, labels: {}", labels(&workload.labels));
             line("workload", &names.last(ObjectKind::Endpoint, workload.endpoint), details)
         }
+        Some(Kind::Listing(listing)) => {
+            line("listing", &names.last(ObjectKind::Endpoint, listing.endpoint), listing_details(listing, names))
+        }
         Some(Kind::HostLink(link)) => {
             let exposed = if link.exposure.is_some() { ", exposed" } else { "" };
             let ports = format!("open: {}, taken: {}", list(&link.open), list(&link.taken));
@@ -162,6 +167,16 @@ fn service_details(service: &VirtualService, names: &mut Names) -> String {
     format!("{addresses} of network {network}, ports: {ports}, drained: {}", service.drained.len())
 }
 
+/// Describes a listing. Only counts the labels, because they can hold secrets.
+fn listing_details(listing: &Listing, names: &mut Names) -> String {
+    let describe = |ListedContainer { name, status, labels, .. }: &ListedContainer| {
+        one_line(&format!("{name} ({status}, labels: {})", labels.len()))
+    };
+    let containers: Vec<String> = listing.containers.iter().map(describe).collect();
+
+    format!("{} on network {}", list(&containers), names.of(ObjectKind::Network, listing.network))
+}
+
 /// Describes an object that belongs to a network and a node.
 fn place(network: u64, node: u64, names: &mut Names) -> String {
     format!("of network {} on node {}", names.of(ObjectKind::Network, network), names.of(ObjectKind::Node, node))
@@ -183,7 +198,7 @@ fn deleted(index: u64, key: &ObjectKey, names: &mut Names) -> String {
         ObjectKind::EngineNetwork | ObjectKind::HostLink | ObjectKind::Block => {
             line("-", place(key.network, key.node, names))
         }
-        ObjectKind::Workload => line(&names.last(ObjectKind::Endpoint, key.id), String::new()),
+        ObjectKind::Workload | ObjectKind::Listing => line(&names.last(ObjectKind::Endpoint, key.id), String::new()),
         kind => line(&names.last(kind, key.id), String::new()),
     }
 }
@@ -238,6 +253,21 @@ mod tests {
         assert_eq!(text.lines().map(str::trim_start).collect::<Vec<_>>(), lines);
         names.forget_removed(&response);
         assert_eq!(names.known.into_keys().collect::<Vec<_>>(), [(ObjectKind::Node, 2), (ObjectKind::Network, 3)]);
+    }
+
+    #[test]
+    fn the_line_of_a_listing_shows_no_label() {
+        let labels = [("traefik.users".into(), "hunter2".into())].into();
+        let container = ListedContainer { name: "web".into(), status: "running".into(), labels, ..Default::default() };
+        let listing = Listing { network: 3, endpoint: 7, containers: vec![container], ..Default::default() };
+
+        let put = vec![Object { object: Some(Kind::Listing(listing)) }];
+        let deleted = vec![ObjectKey { kind: ObjectKind::Listing.into(), id: 7, network: 3, ..Default::default() }];
+        let changes = Event::Changes(WatchChanges { index: 9, put, deleted, ..Default::default() });
+        let text = event(&WatchResponse { event: Some(changes) }, &mut Names::default());
+
+        let lines = ["9  put   listing         7  web (running, labels: 1) on network 3", "9  gone  listing         7"];
+        assert_eq!(text.lines().map(str::trim_start).collect::<Vec<_>>(), lines);
     }
 
     #[test]

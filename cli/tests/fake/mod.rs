@@ -45,6 +45,8 @@ pub(crate) struct Seen {
     came: Notify,
     pub(crate) init: Mutex<Option<InitRequest>>,
     pub(crate) create: Mutex<Option<CreateNetworkRequest>>,
+    pub(crate) configure_network: Mutex<Option<ConfigureNetworkRequest>>,
+    pub(crate) watch: Mutex<Option<WatchRequest>>,
     pub(crate) label: Mutex<Option<LabelNodeRequest>>,
     pub(crate) voting: Mutex<Vec<SetVotingRequest>>,
     pub(crate) configure: Mutex<Option<ConfigureRequest>>,
@@ -309,8 +311,11 @@ impl NetworkService for Canned {
         unknown()
     }
 
-    async fn configure_network(&self, _: Request<ConfigureNetworkRequest>) -> Answer<ConfigureNetworkResponse> {
-        unknown()
+    async fn configure_network(&self, request: Request<ConfigureNetworkRequest>) -> Answer<ConfigureNetworkResponse> {
+        let request = request.into_inner();
+        let network = network(&request.network);
+        *self.seen.configure_network.lock().unwrap() = Some(request);
+        Ok(Response::new(ConfigureNetworkResponse { network: Some(network), warnings: Vec::new() }))
     }
 
     async fn remove_network(&self, request: Request<RemoveNetworkRequest>) -> Answer<RemoveNetworkResponse> {
@@ -385,7 +390,8 @@ impl WatchService for Canned {
     type WatchStream = Pin<Box<dyn Stream<Item = Result<WatchResponse, Status>> + Send>>;
 
     /// Sends the same object again and again.
-    async fn watch(&self, _: Request<WatchRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(&self, request: Request<WatchRequest>) -> Answer<Self::WatchStream> {
+        *self.seen.watch.lock().unwrap() = Some(request.into_inner());
         let object = Object { object: Some(object::Object::Network(network("a"))) };
         let changes = WatchChanges { index: 7, put: vec![object], ..Default::default() };
         let event = WatchResponse { event: Some(watch_response::Event::Changes(changes)) };

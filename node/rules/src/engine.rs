@@ -33,7 +33,7 @@ mod tests;
 
 pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
-pub use recreation::{Amendment, Creation};
+pub use recreation::{Amendment, Creation, DISCOVER_OPTION, original_prefixes};
 pub use removal::{Removal, absence, is_of_compose, is_of_older_compose, survives_prune};
 pub use requests::{
     AddressRequest, Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name,

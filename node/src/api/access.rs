@@ -209,11 +209,15 @@ async fn local_origin(uid: Option<Uid>, by_name: bool) -> Origin {
     Origin { who, from: "the admin socket".to_owned() }
 }
 
-/// Kinds of objects that only admins may see, because they contain hashes of secrets or the audit log.
-const ADMIN_KINDS: [ObjectKind; 3] = [ObjectKind::Token, ObjectKind::Admin, ObjectKind::Audited];
+/// Kinds of objects that only admins may see, because they contain secrets, hashes of secrets, or the audit log.
+const ADMIN_KINDS: [ObjectKind; 4] = [ObjectKind::Token, ObjectKind::Admin, ObjectKind::Audited, ObjectKind::Listing];
+
+/// Kinds that a watcher gets only on request. The audit log can have thousands of old entries. Listings can have secrets
+/// in clear, and people paste the output of a watch into bug reports.
+const ON_REQUEST_KINDS: [ObjectKind; 2] = [ObjectKind::Audited, ObjectKind::Listing];
 
 /// Returns the kinds of objects to send to a watcher: the requested kinds, or by default all kinds that the role may
-/// see, without the audit log. Fails if the role may not see a requested kind.
+/// see, without [`ON_REQUEST_KINDS`]. Fails if the role may not see a requested kind.
 pub(crate) fn kinds(wanted: Vec<i32>, role: Role) -> Result<Vec<i32>, DaemonError> {
     let may_watch = |kind: &i32| role == Role::Admin || !ADMIN_KINDS.map(i32::from).contains(kind);
     if let Some(kind) = wanted.iter().find(|kind| !may_watch(kind)) {
@@ -227,8 +231,7 @@ pub(crate) fn kinds(wanted: Vec<i32>, role: Role) -> Result<Vec<i32>, DaemonErro
         return Ok(wanted);
     }
 
-    // The audit log can have thousands of old entries, and is sent only on request.
-    let known = (1..).map_while(|kind| ObjectKind::try_from(kind).ok()).filter(|kind| *kind != ObjectKind::Audited);
+    let known = (1..).map_while(|kind| ObjectKind::try_from(kind).ok()).filter(|kind| !ON_REQUEST_KINDS.contains(kind));
     Ok(known.map(i32::from).filter(may_watch).collect())
 }
 
@@ -317,6 +320,20 @@ mod tests {
         for kind in ADMIN_KINDS.map(i32::from) {
             assert_eq!(kinds(vec![2, kind], Role::Operator).unwrap_err().kind, ErrorKind::RoleTooLow);
             assert_eq!(kinds(vec![2, kind], Role::Admin).unwrap(), [2, kind]);
+        }
+    }
+
+    #[test]
+    fn listings_go_only_to_admins_who_ask_for_them() {
+        let listing = i32::from(ObjectKind::Listing);
+
+        for role in [Role::Viewer, Role::Operator, Role::Admin] {
+            // The store takes an empty list for all kinds.
+            let by_default = kinds(Vec::new(), role).unwrap();
+            assert!(!by_default.is_empty() && !by_default.contains(&listing), "{role}");
+
+            let refusal = kinds(vec![listing], role).err().map(|error| error.kind);
+            assert_eq!(refusal, (role != Role::Admin).then_some(ErrorKind::RoleTooLow), "{role}");
         }
     }
 }

@@ -11,6 +11,7 @@ use pontoon_proto::{v1, value};
 use pontoon_rules::engine::is_placeholder;
 use pontoon_rules::features::preflight;
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
+use pontoon_store::model::discovery;
 use pontoon_store::model::id::Vni;
 use pontoon_store::model::object::{Family, Labels, Lease, LeaseState, Network};
 use pontoon_store::model::rejection::{Reason, Rejection};
@@ -124,6 +125,7 @@ impl NetworkService for Networks {
 
         let warnings = label_warnings(&request.set_labels);
         check_policy(&member, &request.set_labels)?;
+        let discover = request.discover.as_ref().map(parse_discover).transpose()?;
 
         let write = async |deadline| {
             let v1::ConfigureNetworkRequest { network, mtu, set_labels, remove_labels, description, encrypted, .. } =
@@ -132,7 +134,17 @@ impl NetworkService for Networks {
             let skip = skipped_nodes.iter().map(|node| node.0).collect();
             let network = objects::find_network(&member.store().state(), &network)?.id.0;
 
-            let wanted = v1::ConfigureNetwork { network, mtu, set_labels, remove_labels, description, encrypted, skip };
+            let discover = discover.clone();
+            let wanted = v1::ConfigureNetwork {
+                network,
+                mtu,
+                set_labels,
+                remove_labels,
+                description,
+                encrypted,
+                skip,
+                discover,
+            };
             member.propose_until(deadline, Command::ConfigureNetwork(wanted.into()), origin.as_ref()).await
         };
         let mut network = expect_network(member.write_named(&request.network, write).await?)?;
@@ -315,7 +327,13 @@ fn parse_create(request: v1::CreateNetworkRequest) -> Result<CreateNetwork, Daem
         engine: None,
         encrypted: request.encrypted,
         multicast: request.multicast,
+        discover: discovery::parse_prefixes(&request.discover)?,
     })
+}
+
+/// Parses label prefixes before the write, so that the log gets no invalid text.
+fn parse_discover(typed: &v1::LabelPrefixes) -> Result<v1::LabelPrefixes, DaemonError> {
+    Ok(v1::LabelPrefixes { prefixes: discovery::parse_prefixes(&typed.prefixes)? })
 }
 
 fn parse_vni(number: u32) -> Result<Vni, DaemonError> {

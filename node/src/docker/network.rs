@@ -7,10 +7,14 @@ use std::time::Duration;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::containers::table::Event;
-use pontoon_rules::engine::{Creation, Removal, is_idle, is_left_over, is_of_compose, is_unused, survives_prune};
+use pontoon_rules::engine::{
+    Creation, DISCOVER_OPTION, Removal, is_idle, is_left_over, is_of_compose, is_unused, original_prefixes,
+    survives_prune,
+};
 use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
+use pontoon_store::model::discovery::parse_prefixes;
 use pontoon_store::model::id::{NetworkId, NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
 use pontoon_store::model::rejection::Reason;
@@ -42,7 +46,7 @@ const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
 const INTERNAL: &str = "com.docker.network.internal";
 /// Names of the user's `-o` options. docs/labels.md lists them.
-const OPTIONS: [&str; 5] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast"];
+const OPTIONS: [&str; 6] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast", DISCOVER_OPTION];
 
 /// Creates a network in the cluster, or adds an existing network of the cluster to the engine.
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
@@ -76,7 +80,7 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
     Ok(())
 }
 
-/// Returns an error if the options ask for encryption or multicast, and the existing network lacks the feature.
+/// Returns an error if the options ask for encryption, multicast or discovery, and the existing network lacks the feature.
 fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(), DaemonError> {
     if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
         let message = format!("network {} is plain", network.name);
@@ -86,6 +90,14 @@ fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(),
 
     if switch_of(options, "multicast")? == Some(true) {
         network.check_multicast()?;
+    }
+
+    let prefixes = prefixes_of(options)?;
+    if !prefixes.is_empty() && prefixes != network.discover {
+        let list = prefixes.join(",");
+        let message = format!("network {} does not have the discovery {list}", network.name);
+        let change = ShellCommand::new("pontoon network set").arg(&network.name).option("--discover", list);
+        return Err(DaemonError::new(Reason::InvalidLabel, message, format!("run {change}")));
     }
     Ok(())
 }
@@ -114,7 +126,12 @@ fn accept_copy(
 
     // A user's request at the same moment looks alike. The sync loop learns the id of its own copy, and compares the
     // settings of any other network.
-    if let Some(settings) = wanted {
+    if let Some(mut settings) = wanted {
+        // A copy repeats the option of the first creation, and must not undo a later change of the discovery.
+        if settings.discover == original_prefixes(network) {
+            settings.discover.clone_from(&network.discover);
+        }
+
         let networks = &daemon.engine.networks;
         let request = NetworkRequest { settings, original: Some(network.id), handles: BTreeSet::new() };
         networks.requests.lock().insert(id.to_owned(), request);
@@ -283,6 +300,7 @@ fn wanted_network(
         internal: is_internal(request),
         encrypted: switch_of(options, "encrypted")?,
         multicast: switch_of(options, "multicast")?.unwrap_or(false),
+        discover: prefixes_of(options)?,
         ipv6: !request.ipv6_data.is_empty(),
         no_ipv4: request.ipv4_data.is_empty(),
         reservations: reservations.collect::<Result<_, DaemonError>>()?,
@@ -296,7 +314,7 @@ fn check_option_names(options: &Map<String, Value>) -> Result<(), DaemonError> {
     let Some(unknown) = options.keys().find(|name| !OPTIONS.contains(&name.as_str())) else { return Ok(()) };
 
     let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-    let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, or these keys in driver_opts";
+    let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, -o discover=PREFIX, or these keys in driver_opts";
     Err(DaemonError::new(Reason::InvalidName, message, hint))
 }
 
@@ -325,6 +343,23 @@ fn switch_of(options: &Map<String, Value>, name: &str) -> Result<Option<bool>, D
     switch(value).map(Some).map_err(|_| {
         let message = format!("the value {text:?} of the option {name} is neither true nor false");
         DaemonError::new(Reason::InvalidName, message, format!("use true or false, as in -o {name}=false"))
+    })
+}
+
+/// Parses the label prefixes of the option `discover`. Empty if the option is missing or `off`.
+fn prefixes_of(options: &Map<String, Value>) -> Result<Vec<String>, DaemonError> {
+    let Some(text) = options.get(DISCOVER_OPTION).map(option_text) else { return Ok(Vec::new()) };
+
+    // Other options are on without a value, so an empty value must not silently mean off.
+    if trimmed(&text).is_empty() {
+        let message = format!("the option {DISCOVER_OPTION} has no value");
+        let hint =
+            "name the beginnings of the labels to share, as in -o discover=traefik.,caddy, or use -o discover=off";
+        return Err(DaemonError::new(Reason::InvalidLabel, message, hint));
+    }
+
+    parse_prefixes(&[text]).map_err(|refused| {
+        DaemonError::new(refused.reason, format!("option {DISCOVER_OPTION}: {}", refused.message), refused.hint)
     })
 }
 
@@ -486,7 +521,23 @@ async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<No
 
 #[cfg(test)]
 mod tests {
-    use super::OPTIONS;
+    use super::*;
+
+    #[test]
+    fn the_option_discover_takes_prefixes_and_is_no_switch() {
+        let parse = |value: Value| prefixes_of(&Map::from_iter([(DISCOVER_OPTION.to_owned(), value)]));
+
+        assert_eq!(parse("Traefik., caddy".into()).unwrap(), ["caddy", "traefik."]);
+        for off in [prefixes_of(&Map::new()), parse("off".into()), parse(false.into())] {
+            assert!(off.unwrap().is_empty());
+        }
+
+        for (value, reason) in [("", "has no value"), ("true", "no switch"), ("traefik.*", "no wildcard")] {
+            let error = parse(value.into()).unwrap_err();
+            assert!(error.message.contains("option discover") && error.message.contains(reason), "{error:?}");
+            assert!(error.hint.contains("traefik."), "{error:?}");
+        }
+    }
 
     #[test]
     fn the_manual_lists_every_driver_option() {

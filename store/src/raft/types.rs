@@ -11,8 +11,15 @@ use crate::model::rejection::Rejection;
 use crate::tls::PublicKey;
 
 /// Encoded `Entry` (store.proto). Decoded only when applied.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Clone, PartialEq, Eq)]
 pub(crate) struct EntryBytes(pub(crate) Bytes);
+
+impl fmt::Debug for EntryBytes {
+    /// Leaves the content out: openraft can log entries, and the shared labels in an entry can hold secrets.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        fmt::Display::fmt(self, f)
+    }
+}
 
 impl fmt::Display for EntryBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -61,4 +68,14 @@ pub(crate) type SnapshotMeta = openraft::alias::SnapshotMetaOf<Types>;
 /// Returns the index of a log id, or zero without a log id.
 pub(crate) fn index_of(id: Option<LogId>) -> LogIndex {
     id.map_or(LogIndex::ZERO, |id| LogIndex(id.index))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_logged_entry_shows_only_its_size() {
+        assert_eq!(format!("{:?}", EntryBytes(Bytes::from_static(b"secret"))), "6 bytes");
+    }
 }

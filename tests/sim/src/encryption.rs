@@ -70,6 +70,7 @@ pub(crate) async fn administer(
                     description: None,
                     encrypted: Some(encrypted),
                     skip,
+                    discover: None,
                 }),
                 None => Command::RotateKeys(RotateKeys { nodes, skip }),
             };

@@ -190,6 +190,7 @@ fn key_of(object: &v1::Object) -> Key {
         Some(Object::EngineNetwork(known)) => key(ObjectKind::EngineNetwork, 0, known.network, known.node),
         Some(Object::VirtualService(service)) => key(ObjectKind::VirtualService, service.id, service.network, 0),
         Some(Object::Workload(workload)) => key(ObjectKind::Workload, workload.endpoint, workload.network, 0),
+        Some(Object::Listing(listing)) => key(ObjectKind::Listing, listing.endpoint, listing.network, 0),
         Some(Object::HostLink(link)) => key(ObjectKind::HostLink, 0, link.network, link.node),
         Some(Object::Block(block)) => key(ObjectKind::Block, 0, block.network, block.node),
         Some(Object::PolicyRule(rule)) => key(ObjectKind::PolicyRule, rule.id, rule.network, 0),

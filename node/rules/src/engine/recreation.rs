@@ -6,16 +6,22 @@
 use std::collections::BTreeSet;
 
 use pontoon_model::command::{ConfigureNetwork, CreateNetwork, WantedMtu, WantedSubnet};
+use pontoon_model::discovery::{LabelPrefixes, parse_prefixes};
 use pontoon_model::encryption::Encryption;
+use pontoon_model::level::DISCOVERY;
 use pontoon_model::object::{EngineSpec, Family, Labels, Network, WrittenSubnet};
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
+use pontoon_proto::value::keyword;
 
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::guard::allows_routers;
 use crate::features::{policy, preflight};
+
+/// Driver option with the prefixes of the labels that a network shares.
+pub const DISCOVER_OPTION: &str = "discover";
 
 /// A user's creation of a network in an engine.
 #[derive(Debug, Clone, Copy)]
@@ -33,7 +39,7 @@ pub struct Creation<'a> {
 pub struct Amendment {
     /// Command for the changed settings, if any.
     pub change: Option<ConfigureNetwork>,
-    /// Warnings about protection that the creation lacks, and that the network keeps.
+    /// Warnings about settings that the creation lacks: the network keeps its protection, and may lose its discovery.
     pub warnings: Vec<String>,
 }
 
@@ -45,7 +51,7 @@ impl Creation<'_> {
     ///
     /// # Errors
     ///
-    /// A setting differs that no network can change, or the cluster cannot give the wanted protection.
+    /// A setting differs that no network can change, or the cluster cannot give the wanted protection or discovery.
     pub fn amend(&self, state: &State, existing: &Network) -> Result<Amendment, Rejection> {
         self.check_fixed_settings(existing)?;
 
@@ -80,8 +86,13 @@ impl Creation<'_> {
         preflight::check_encryption(state, Some(encrypts), "omit the option encrypted")?;
         policy::check_level(state, &set_labels)?;
 
+        let discover = self.changed_discovery(existing, &mut warnings);
+        if discover.is_some() {
+            check_discovery_level(state, existing)?;
+        }
+
         let mtu = self.request.mtu.filter(|mtu| *mtu != existing.mtu);
-        let has_changes = encrypts || mtu.is_some() || !set_labels.is_empty();
+        let has_changes = encrypts || mtu.is_some() || discover.is_some() || !set_labels.is_empty();
         let change = has_changes.then(|| ConfigureNetwork {
             network: existing.id,
             mtu: mtu.map(WantedMtu::Fixed),
@@ -90,8 +101,40 @@ impl Creation<'_> {
             description: None,
             encrypted: encrypts.then_some(true),
             skip: BTreeSet::new(),
+            discover,
         });
         Ok(Amendment { change, warnings })
+    }
+
+    /// Returns the new label prefixes of the existing network; `None` if the network keeps its prefixes.
+    ///
+    /// The option always wins, also with the value `off`. A creation without the option ends only the discovery of the
+    /// first creation: other prefixes may come from `pontoon network set`. Both results get a warning, because the
+    /// file of this host can be outdated.
+    fn changed_discovery(&self, existing: &Network, warnings: &mut Vec<String>) -> Option<LabelPrefixes> {
+        let wanted = &self.request.discover;
+        if *wanted == existing.discover {
+            return None;
+        }
+        if !wanted.is_empty() || discover_option(self.written).is_some() {
+            return Some(LabelPrefixes { prefixes: wanted.clone() });
+        }
+
+        let name = &existing.name;
+        let list = existing.discover.join(",");
+        let command = |value: &str| ShellCommand::new("pontoon network set").arg(name).option("--discover", value);
+
+        if existing.discover != original_prefixes(existing) {
+            warnings.push(kept_warning(existing, &format!("the discovery {list}"), &command("off")));
+            return None;
+        }
+
+        warnings.push(format!(
+            "network {name} has lost its discovery, because Docker has created the network again without the option \
+             {DISCOVER_OPTION}: if a proxy needs the discovery, correct the network's definition, and run {}",
+            command(&list)
+        ));
+        Some(LabelPrefixes::default())
     }
 
     /// Checks that the creation agrees with the existing network in the settings that no network can change.
@@ -125,7 +168,32 @@ impl Creation<'_> {
     }
 }
 
-/// Returns the warning that a network keeps a protective setting. `cure`: the command that gives the setting up.
+/// Returns the label prefixes with which an engine has first created a network. The copies in other engines repeat
+/// these prefixes, also after a change of the discovery.
+pub fn original_prefixes(network: &Network) -> Vec<String> {
+    let text = network.written.as_ref().and_then(discover_option);
+
+    // The driver has refused a creation with an invalid value.
+    parse_prefixes(text.cloned().as_slice()).unwrap_or_default()
+}
+
+/// Returns the value of the option `discover`, whose key the driver takes in any case.
+fn discover_option(written: &EngineSpec) -> Option<&String> {
+    written.options.iter().find(|(key, _)| keyword(key) == DISCOVER_OPTION).map(|(_, value)| value)
+}
+
+/// Refuses discovery while a node is too old. The store would refuse too, but only after Docker has reported success.
+fn check_discovery_level(state: &State, network: &Network) -> Result<(), Rejection> {
+    if state.has_level(DISCOVERY) {
+        return Ok(());
+    }
+
+    let message = format!("network {} cannot have discovery: pontoond is too old on a node", network.name);
+    let hint = "upgrade pontoond on all nodes; pontoon node ls shows every node's version";
+    Err(Rejection::new(Reason::FeatureLevelTooLow, message, hint))
+}
+
+/// Returns the warning that a network keeps a setting. `cure`: the command that gives the setting up.
 fn kept_warning(network: &Network, setting: &str, cure: &ShellCommand) -> String {
     let name = &network.name;
     format!(

@@ -41,6 +41,7 @@ pub fn is_twin(new: &Network, labels: &Labels, existing: &Network) -> bool {
         && new.internal == existing.internal
         && new.encrypted == existing.encrypted
         && new.multicast == existing.multicast
+        && new.discover == existing.discover
         && new.mtu == existing.mtu
         && pontoon_labels(labels).eq(pontoon_labels(&existing.labels))
 }
@@ -58,6 +59,7 @@ pub fn is_copy(wanted: &CreateNetwork, existing: &Network) -> bool {
     wanted.subnets.iter().map(|subnet| subnet.cidr).eq(existing.subnets.iter().map(|subnet| subnet.cidr))
         && wanted.internal == existing.internal
         && wanted.multicast == existing.multicast
+        && (wanted.discover.is_empty() || wanted.discover == existing.discover)
         && wanted.encrypted.is_none_or(|encrypted| encrypted == existing.encrypted)
         && wanted.mtu.is_none_or(|mtu| mtu == existing.mtu)
         && wanted.vni.is_none_or(|vni| vni == existing.vni)

@@ -209,6 +209,10 @@ fn a_new_mode_and_a_new_rule_are_events() {
     assert_eq!(scene.after(&[ObjectKey::Network(network)]), "network update net1");
     assert_eq!(scene.latest[0].text, "network net1 has policy mode enforce, after policy mode off");
 
+    scene.state.networks.get_mut(&network).unwrap().discover = vec!["caddy".into(), "traefik.".into()];
+    assert_eq!(scene.after(&[ObjectKey::Network(network)]), "network update net1");
+    assert_eq!(scene.latest[0].text, "network net1 has discovery caddy,traefik., after discovery off");
+
     let rule = PolicyRule::derived(network, Peers::Host, Peers::Any, vec![Traffic::Icmp]);
     let key = ObjectKey::PolicyRule(network, rule.id);
     scene.state.rules.insert((network, rule.id), rule);

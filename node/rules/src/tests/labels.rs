@@ -294,6 +294,8 @@ fn a_wrong_key_gets_its_cure_and_a_foreign_key_gets_none() {
         (network, "com.docker.pontoon.policy", "write the label as pontoon.policy=VALUE"),
         (network, "pontoon.policy: enforce", "write the label as pontoon.policy=VALUE"),
         (network, "pontoon.encrypt", "run pontoon network set 'a b' --encrypted on"),
+        (network, "pontoon.discovery", "run pontoon network set 'a b' --discover PREFIX"),
+        (KeyPlace::Container, "pontoon.discover", "create the network in Docker with -o discover=PREFIX"),
         (network, "pontoon.internal", "create the network in Docker with --internal"),
         (network, "pontoon.firewall", "use one of pontoon.policy, pontoon.allow-routers"),
         (KeyPlace::Other, "pontoon.publish", "give containers the label pontoon.publish"),

@@ -113,8 +113,10 @@ async fn amend(
 
     if let Some(change) = amendment.change {
         // Two versions of Compose write different labels. Such a difference must not keep a host from taking over.
-        let has_effect =
-            change.mtu.is_some() || change.encrypted.is_some() || ContainerLabels::concern_pontoon(&change.set_labels);
+        let has_effect = change.mtu.is_some()
+            || change.encrypted.is_some()
+            || change.discover.is_some()
+            || ContainerLabels::concern_pontoon(&change.set_labels);
 
         let origin = Origin::engine();
         let configure = sync.member.propose(Command::ConfigureNetwork(change), Some(&origin));
@@ -171,6 +173,7 @@ fn assumed_request(sync: &EngineSync, provisional: NetworkId) -> Option<CreateNe
         subnets: network.subnets.iter().map(wanted).collect(),
         internal: network.internal,
         multicast: network.multicast,
+        discover: network.discover.clone(),
         ipv6: network.subnets.iter().any(is_ipv6),
         no_ipv4: network.subnets.iter().all(is_ipv6),
         ..CreateNetwork::default()

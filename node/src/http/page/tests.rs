@@ -10,6 +10,7 @@ use pontoon_proto::v1;
 use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::container::Health;
+use pontoon_store::model::discovery::{ListedContainer, Listing};
 use pontoon_store::model::entry::{Entry, RequestId};
 use pontoon_store::model::fixtures::world::{World, report, with_subnets};
 use pontoon_store::model::fixtures::{admission, container};
@@ -194,6 +195,20 @@ fn a_broken_path_is_drawn_and_named() {
     }
 }
 
+/// Gives each container a listing with a secret, which no page may show.
+fn share_labels(state: &mut State, secret: &str) {
+    for network in state.networks.values_mut() {
+        network.discover = vec!["traefik.".into()];
+    }
+
+    for endpoint in state.endpoints.values() {
+        let labels = [(format!("traefik.{secret}"), secret.to_owned())].into();
+        let containers = vec![ListedContainer { labels, image: secret.to_owned(), ..ListedContainer::default() }];
+        let listing = Listing { network: endpoint.network, endpoint: endpoint.id, engine_id: None, containers };
+        state.listings.insert((endpoint.network, endpoint.id), listing);
+    }
+}
+
 #[test]
 fn every_link_leads_to_a_page_and_names_stay_text() {
     let (evil, mut state) = ("<i>\"'&=+#%2F/../é", cluster(6, 1, 3));
@@ -203,6 +218,7 @@ fn every_link_leads_to_a_page_and_names_stay_text() {
     for network in state.networks.values_mut() {
         (network.name, network.labels) = (evil.into(), [(evil.into(), evil.into())].into());
     }
+    share_labels(&mut state, "hunter2");
     let mut snapshot = Snapshot { gap: Some(evil.into()), ..snapshot(&state) };
     snapshot.status.warnings = vec![evil.into()];
     let mut open = vec![Screen::Search.link(&[("q", evil)])];
@@ -213,6 +229,7 @@ fn every_link_leads_to_a_page_and_names_stay_text() {
             is_found && !html.contains("<i>") && !html.contains("\"'") && !html.contains("//"),
             "{address}: {html}"
         );
+        assert!(!html.contains("hunter2"), "{address} shows a listing: {html}");
         let links = html.split("href=\"").skip(1).filter_map(|rest| rest.split(['"', '#']).next());
         open.extend(
             links.map(|link| link.replace("&amp;", "&")).filter(|link| !link.is_empty() && seen.insert(link.clone())),

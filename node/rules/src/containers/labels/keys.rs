@@ -35,7 +35,7 @@ pub(crate) enum KeyKind {
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 12] = [
+pub(crate) const KEYS: [(&str, KeyKind); 13] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
     (PUBLISH_NETWORK_LABEL, KeyKind::Container),
@@ -43,6 +43,7 @@ pub(crate) const KEYS: [(&str, KeyKind); 12] = [
     (MOVABLE_LABEL, KeyKind::Container),
     (PolicyMode::LABEL, KeyKind::Network),
     (ALLOW_ROUTERS, KeyKind::Network),
+    ("pontoon.discover", KeyKind::NetworkFlag(DISCOVER_FLAG)),
     ("pontoon.encrypted", KeyKind::NetworkFlag(ENCRYPTED_FLAG)),
     ("pontoon.internal", KeyKind::NetworkFlag("--internal")),
     ("pontoon.multicast", KeyKind::NetworkFlag("-o multicast=true")),
@@ -50,6 +51,7 @@ pub(crate) const KEYS: [(&str, KeyKind); 12] = [
     ("pontoon.vni", KeyKind::NetworkFlag("-o vni=N")),
 ];
 
+const DISCOVER_FLAG: &str = "-o discover=PREFIX";
 const ENCRYPTED_FLAG: &str = "-o encrypted";
 
 /// The place at which a user has written a key.
@@ -95,6 +97,9 @@ impl KeyPlace<'_> {
             (KeyKind::Network, _) => format!("give the network the label {meant}"),
             (KeyKind::NetworkFlag(ENCRYPTED_FLAG), Self::Network(name)) => {
                 format!("run {}", ShellCommand::new("pontoon network set").arg(name).option("--encrypted", "on"))
+            }
+            (KeyKind::NetworkFlag(DISCOVER_FLAG), Self::Network(name)) => {
+                format!("run {}", ShellCommand::new("pontoon network set").arg(name).option("--discover", "PREFIX"))
             }
             (KeyKind::NetworkFlag(flag), _) => format!("create the network in Docker with {flag}"),
         }

@@ -78,6 +78,10 @@ fn describe(state: &State, network: &Network, key: ObjectKey) -> Option<Vec<Stri
             format!("encryption {}", on(network.transports().sending != Transport::Plain)),
             format!("multicast {}", on(network.multicast)),
             format!("MTU {}", network.mtu),
+            format!(
+                "discovery {}",
+                if network.discover.is_empty() { "off".into() } else { network.discover.join(",") }
+            ),
         ],
     })
 }

@@ -1,5 +1,8 @@
 //! Tests of networks that a user removes from one engine, and creates again.
 
+use pontoon_model::discovery::parse_prefixes;
+use pontoon_model::level::DISCOVERY;
+
 use super::*;
 
 fn label(key: &str, value: &str) -> Labels {
@@ -69,6 +72,60 @@ fn a_creation_begins_an_encryption_or_fails_and_ends_none() {
 
     let kept = amend(&world, &Network { encrypted: true, ..plain }, &request(false), &Labels::new()).unwrap();
     assert_eq!((kept.change, kept.warnings.len()), (None, 1));
+}
+
+fn prefixes(text: &str) -> Vec<String> {
+    parse_prefixes(&[text.to_owned()]).unwrap()
+}
+
+/// Returns the settings of a creation with this value of the option `discover`.
+fn with_discover(option: Option<&str>) -> EngineSpec {
+    EngineSpec { options: option.map(|text| label("Discover", text)).unwrap_or_default(), ..EngineSpec::default() }
+}
+
+#[test]
+fn a_creation_changes_the_discovery_and_undoes_no_command_silently() {
+    let mut world = World::new();
+    let plain = world.network("app");
+    world.state.cluster.as_mut().unwrap().feature_level = DISCOVERY;
+
+    // The first creation's option, the present prefixes, the new creation's option, the change, the warning's end.
+    for (first, present, option, change, cure) in [
+        (None, "off", None, None, None),
+        (None, "off", Some("off"), None, None),
+        (None, "off", Some("a."), Some("a."), None),
+        (Some("a.,b."), "a.,b.", Some("B., a."), None, None),
+        (Some("a."), "a.", Some("b."), Some("b."), None),
+        (Some("a."), "b.", Some("a."), Some("a."), None),
+        (Some("a."), "a.", Some("off"), Some("off"), None),
+        (None, "a.", Some("off"), Some("off"), None),
+        (Some("a."), "off", None, None, None),
+        (Some("A."), "a.", None, Some("off"), Some("a.")),
+        (None, "a.", None, None, Some("off")),
+        (Some("a."), "b.", None, None, Some("off")),
+    ] {
+        let existing = Network { written: Some(with_discover(first)), discover: prefixes(present), ..plain.clone() };
+        let request = CreateNetwork { discover: prefixes(option.unwrap_or_default()), ..CreateNetwork::default() };
+        let creation = Creation { request: &request, labels: &Labels::new(), written: &with_discover(option) };
+
+        let amendment = creation.amend(&world.state, &existing).unwrap();
+        let changed = amendment.change.map(|command| command.discover.unwrap().prefixes);
+        let cures = Vec::from_iter(amendment.warnings.iter().filter_map(|text| text.rsplit([' ', '=']).next()));
+
+        assert_eq!(changed, change.map(prefixes), "{first:?} {present} {option:?}");
+        assert_eq!(cures, cure.as_slice(), "{first:?} {present} {option:?}");
+    }
+}
+
+#[test]
+fn a_creation_with_discovery_is_refused_while_a_node_is_too_old() {
+    let mut world = World::new();
+    let existing = world.network("app");
+    world.state.cluster.as_mut().unwrap().feature_level = DISCOVERY - 1;
+    let request = CreateNetwork { discover: prefixes("a."), ..CreateNetwork::default() };
+
+    let refusal = amend(&world, &existing, &request, &Labels::new()).unwrap_err();
+    assert_eq!(refusal.reason, Reason::FeatureLevelTooLow);
 }
 
 #[test]

@@ -38,6 +38,10 @@ fn only_a_network_with_equal_settings_is_a_copy() {
     ] {
         assert!(!is_twin(&new, &Labels::new(), &other) && !is_copy(&wanted, &other), "{other:?}");
     }
+
+    let sharing = Network { discover: vec!["caddy".to_owned()], ..original.clone() };
+    assert!(!is_twin(&new, &Labels::new(), &sharing) && is_copy(&wanted, &sharing));
+    assert!(!is_copy(&CreateNetwork { discover: sharing.discover, ..wanted }, &original));
 }
 
 #[test]

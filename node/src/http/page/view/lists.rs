@@ -157,6 +157,9 @@ pub(super) fn options(NetworkItem { network, policy, .. }: &NetworkItem) -> Mark
     if network.multicast {
         options.push("multicast".to_owned());
     }
+    if !network.discover.is_empty() {
+        options.push("discovery".to_owned());
+    }
     if matches!(policy.mode(), v1::PolicyMode::Audit | v1::PolicyMode::Enforce) {
         options.push(format!("policy: {}", policy.mode().short_name()));
     }
