@@ -16,6 +16,7 @@ use pontoon_proto::v1::{
     response,
 };
 use pontoon_store::NodeKey;
+use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_tests::lab::Netns;
 use tokio::task::JoinSet;
 use tonic::Request;
@@ -28,7 +29,7 @@ const CLIENTS: usize = 32;
 
 /// Network and owner of the endpoints, and the connection to the leader.
 #[derive(Debug, Clone)]
-struct Target {
+pub(crate) struct Target {
     peer: PeerClient<Channel>,
     cluster: String,
     leader: Node,
@@ -58,7 +59,7 @@ pub(crate) async fn endpoints(
                 if number > count {
                     return Ok(());
                 }
-                target.propose(number).await.with_context(|| format!("endpoint {number} of {count}"))?;
+                target.create_endpoint(number).await.with_context(|| format!("endpoint {number} of {count}"))?;
             }
         }
     };
@@ -70,7 +71,13 @@ pub(crate) async fn endpoints(
 }
 
 impl Target {
-    async fn find((owner, key): (&str, NodeKey), network: &str, socket: &Path, netns: &Netns) -> Result<Self> {
+    /// Connects to the leader as the node `owner`. The arguments are those of [`endpoints`].
+    pub(crate) async fn find(
+        (owner, key): (&str, NodeKey),
+        network: &str,
+        socket: &Path,
+        netns: &Netns,
+    ) -> Result<Self> {
         let channel = socket::connect(socket).await?;
         let request = InspectNetworkRequest { network: network.to_owned(), read: None };
         let answer = NetworkServiceClient::new(channel.clone()).inspect_network(request).await?.into_inner();
@@ -86,7 +93,17 @@ impl Target {
         Ok(Self { peer, cluster: status.cluster_id, leader, owner, network, run })
     }
 
-    async fn propose(&self, number: u64) -> Result<()> {
+    /// Returns the id of the network.
+    pub(crate) fn network(&self) -> NetworkId {
+        NetworkId(self.network)
+    }
+
+    /// Returns the id of the owner.
+    pub(crate) fn owner(&self) -> NodeId {
+        NodeId(self.owner.id)
+    }
+
+    async fn create_endpoint(&self, number: u64) -> Result<()> {
         let endpoint = CreateEndpoint {
             network: self.network,
             node: self.owner.id,
@@ -94,8 +111,12 @@ impl Target {
             sandbox: Some(Sandbox { netns: format!("/run/netns/remote-{number}"), key: format!("remote:{number}") }),
             ..CreateEndpoint::default()
         };
-        let command = Command { kind: Some(command::Kind::CreateEndpoint(endpoint)) };
-        let id = RequestId { node: self.owner.id, run: self.run, seq: number };
+        self.propose(number, Command { kind: Some(command::Kind::CreateEndpoint(endpoint)) }).await
+    }
+
+    /// Proposes a command as the owner. Each proposal needs another `seq`.
+    pub(crate) async fn propose(&self, seq: u64, command: Command) -> Result<()> {
+        let id = RequestId { node: self.owner.id, run: self.run, seq };
         let message = ProposeRequest { request: Some(id), command: Some(command), origin: None, first_try: true };
         let mut request = Request::new(message);
         let (from, to) = (self.owner.raft_id.to_string(), self.leader.raft_id.to_string());

@@ -8,6 +8,7 @@ mod boot;
 mod calls;
 mod catch_up;
 mod diagnosis;
+mod discovery;
 mod docker;
 mod etcd;
 mod failover;
@@ -54,6 +55,9 @@ struct CommandLine {
     /// File for the report, in Markdown
     #[arg(long)]
     markdown: Option<PathBuf>,
+    /// Containers on each host in the benchmark `discovery`; fewer give a quick try
+    #[arg(long, default_value_t = discovery::CONTAINERS)]
+    containers: u16,
     #[command(subcommand)]
     step: Option<Step>,
 }
@@ -98,6 +102,8 @@ enum Part {
     Growth,
     /// Time of `pontoon connections` and `pontoon why`, compared with ss
     Diagnosis,
+    /// A list and an inspection of 300 containers at the discovery socket, compared with the engine's socket and with 3,000
+    Discovery,
     /// Boot of a host with ten containers without a majority, compared with a boot with one
     Boot,
     /// Networks and voter replacement on 27 nodes, mostly observers
@@ -138,6 +144,7 @@ fn main() -> Result<()> {
             Part::Docker => docker::measure()?,
             Part::Minority => vec![minority::measure()?],
             Part::Diagnosis => vec![diagnosis::measure()?],
+            Part::Discovery => vec![discovery::measure(&runtime, line.containers)?],
             Part::Growth => vec![growth::measure()?],
             Part::Boot => vec![boot::measure()?],
             Part::Observers => observers::measure(&runtime)?,
