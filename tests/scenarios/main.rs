@@ -13,6 +13,7 @@ mod crowd;
 mod daemon;
 mod demo;
 mod disaster;
+mod discovery;
 mod docker;
 mod doctor;
 mod drift;

@@ -40,7 +40,7 @@ pub(super) fn page(cluster: &Cluster, host: usize) -> Result<String> {
     page_at(cluster, host, "/")
 }
 
-fn page_at(cluster: &Cluster, host: usize, path: &str) -> Result<String> {
+pub(super) fn page_at(cluster: &Cluster, host: usize, path: &str) -> Result<String> {
     let answer =
         send_request(&cluster.hosts()[host].netns, DEFAULT, &format!("GET {path} HTTP/1.1\r\nHost: {DEFAULT}"))?;
     ensure!(answer.starts_with("HTTP/1.1 200 "), "{answer}");

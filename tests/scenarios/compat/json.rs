@@ -65,6 +65,9 @@ pub(super) const USING: &str = "
     h1 network create ha --subnet 10.8.0.0/24 --multicast
     h1 address create primary --network ha --ip 10.8.0.200 --select label=role=db
     h1 address ls
+    h1 network create proxy --subnet 10.7.0.0/24 --discover traefik.
+    h1 network set n --discover traefik.,prometheus.
+    h1 network set n --discover off
     h1 token create
     h1 token rotate $TOKEN_ID
     h1 token ls

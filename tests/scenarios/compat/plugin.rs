@@ -15,12 +15,13 @@ const KNOWN: u8 = 100;
 const ADDRESS: &str = "10.20.100.9";
 
 /// Options of `docker network create -o`, with a value and the field of the network that shows the effect.
-const NETWORK_OPTIONS: [(&str, &str, &str); 5] = [
+const NETWORK_OPTIONS: [(&str, &str, &str); 6] = [
     ("mtu", "1400", "mtu"),
     ("com.docker.network.driver.mtu", "1300", "mtu"),
     ("vni", "77", "vni"),
     ("encrypted", "false", "encrypted"),
     ("multicast", "true", "multicast"),
+    ("discover", "traefik.", "discover"),
 ];
 
 /// Returns the fields in the answers to all methods, in the order of a container's life. Needs the network

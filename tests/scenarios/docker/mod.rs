@@ -12,7 +12,7 @@ mod minority;
 mod mtu;
 mod names;
 mod networks;
-mod recipes;
+pub(crate) mod recipes;
 mod refused;
 mod rejoin;
 pub(crate) mod restarts;

@@ -72,7 +72,7 @@ fn host_number(name: &str) -> Result<usize> {
 }
 
 /// A cluster whose administrator follows a page.
-struct Reader<'a> {
+pub(crate) struct Reader<'a> {
     cluster: &'a Cluster,
     /// Latest join token in an output.
     token: String,
@@ -80,7 +80,7 @@ struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Gives each host a working folder, and the name that the host has on the pages.
-    fn new(cluster: &'a Cluster) -> Result<Self> {
+    pub(crate) fn new(cluster: &'a Cluster) -> Result<Self> {
         let reader = Self { cluster, token: String::new() };
 
         for host in 0..cluster.hosts().len() {
@@ -92,7 +92,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Creates the cluster that the recipes assume. Unlike in [`Cluster::form`], the nodes get the names of the pages.
-    fn form_cluster(&mut self) -> Result<()> {
+    pub(crate) fn form_cluster(&mut self) -> Result<()> {
         let hosts = self.cluster.hosts();
         self.command(0, &format!("pontoon init --advertise {} --token-uses {}", hosts[0].address, hosts.len()), "…")?;
         for host in 1..hosts.len() {
@@ -104,12 +104,12 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns a host's working folder.
-    fn folder(&self, host: usize) -> PathBuf {
+    pub(crate) fn folder(&self, host: usize) -> PathBuf {
         self.cluster.file(&format!("reader-{}", host + 1))
     }
 
     /// Carries out all steps of a text.
-    fn follow(&mut self, text: &str) -> Result<()> {
+    pub(crate) fn follow(&mut self, text: &str) -> Result<()> {
         let steps = steps(text)?;
         ensure!(!steps.is_empty(), "the text has no steps");
 
@@ -156,16 +156,22 @@ impl<'a> Reader<'a> {
     }
 }
 
-fn write(path: &Path, text: &str) -> Result<()> {
+pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     fs::create_dir_all(path.parent().context("a file without a folder")?)?;
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Loads the images of the recipes into a host's engine, and installs the newest Compose.
-fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
-    let images = File::open(setup_path("recipes.tar")).context("no images: run tests/setup.sh slow")?;
+/// Loads an archive of the set-up into a host's engine.
+pub(crate) fn load_images(cluster: &Cluster, host: usize, archive: &str) -> Result<()> {
+    let images = File::open(setup_path(archive)).with_context(|| format!("no {archive}: run tests/setup.sh slow"))?;
     let loaded = cluster.engine(host).docker_command(&["load", "--quiet"]).stdin(images).output()?;
     ensure!(loaded.status.success(), "{}", String::from_utf8_lossy(&loaded.stderr));
+    Ok(())
+}
+
+/// Loads the images of the recipes into a host's engine, and installs the newest Compose.
+fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
+    load_images(cluster, host, "recipes.tar")?;
 
     let compose = ComposeVersion::Newest.command()?;
     let words = [compose.get_program()].into_iter().chain(compose.get_args());
@@ -176,7 +182,7 @@ fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
     Ok(())
 }
 
-fn read(page: &str) -> Result<String> {
+pub(crate) fn read(page: &str) -> Result<String> {
     let docs = Path::new(env!("CARGO_MANIFEST_DIR")).with_file_name("docs");
     fs::read_to_string(docs.join(page)).with_context(|| format!("cannot read docs/{page}"))
 }
@@ -188,16 +194,22 @@ fn platform(name: &str) -> Result<String> {
     section.map(str::to_owned).with_context(|| format!("docs/recipes/platforms.md has no section {name}"))
 }
 
-/// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
-fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
-    let text = read(page)?;
-    let hosts = if text.contains("host3# ") { 3 } else { 2 };
+/// Runs a scenario on hosts that have the images of the recipes, and are in no cluster yet.
+pub(crate) fn on_hosts(hosts: usize, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let args = vec!["--metrics".to_owned(), "0.0.0.0:7302".to_owned()];
     let daemon = DaemonOptions { args, ..DaemonOptions::default() };
     let options = Options { hosts, engines: vec![EngineKind::NEWEST; hosts], daemon, ..Options::default() };
     run_with(options, |cluster| {
         (0..hosts).try_for_each(|host| prepare(cluster, host))?;
+        scenario(cluster)
+    })
+}
 
+/// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
+fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
+    let text = read(page)?;
+    let hosts = if text.contains("host3# ") { 3 } else { 2 };
+    on_hosts(hosts, |cluster| {
         let mut reader = Reader::new(cluster)?;
         if !text.contains("pontoon init") {
             reader.form_cluster()?;
@@ -254,6 +266,9 @@ fn valkey_cluster() -> Result<()> {
 #[test]
 fn prometheus_and_the_dashboard() -> Result<()> {
     follow("recipes/prometheus.md", |reader| {
+        let user = reader.run(0, "docker exec prometheus stat -c %U /proc/1")?;
+        ensure!(user == "nobody\n", "Prometheus runs as {user}");
+
         let board: Value = serde_json::from_str(&read("grafana.json")?)?;
         let mut queries = Vec::new();
         expressions(&board, &mut queries);
@@ -284,7 +299,7 @@ fn expressions<'a>(value: &'a Value, found: &mut Vec<&'a str>) {
     }
 }
 
-fn percent_encoded(text: &str) -> String {
+pub(crate) fn percent_encoded(text: &str) -> String {
     text.bytes().map(|byte| format!("%{byte:02X}")).collect()
 }
 

@@ -36,13 +36,28 @@ impl ComposeVersion {
             Self::Newest if conda.exists() => return Ok(Command::new(through_own_root(&conda)?)),
             Self::Newest => ("sid", &["usr/libexec/docker/cli-plugins/docker-compose"]),
         };
-        let root = through_own_root(&setup_path(suite))?;
-        let libraries = root.join("usr/lib/x86_64-linux-gnu");
-        let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
-        command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
-        command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
-        Ok(command)
+        in_root_folder(suite, words)
     }
+}
+
+/// Returns the Python of Debian 12. Its root folder has docker-py, because Compose 1 needs that library.
+///
+/// # Errors
+///
+/// The root folder does not exist.
+pub fn python_with_docker_py() -> Result<Command> {
+    in_root_folder("bookworm", &["usr/bin/python3"])
+}
+
+/// Returns a program of a Debian release, with the libraries of its root folder. `words` are paths in that folder.
+fn in_root_folder(suite: &str, words: &[&str]) -> Result<Command> {
+    let root = through_own_root(&setup_path(suite))?;
+    let libraries = root.join("usr/lib/x86_64-linux-gnu");
+
+    let mut command = Command::new(libraries.join("ld-linux-x86-64.so.2"));
+    command.arg("--library-path").arg(libraries).args(words.iter().map(|word| root.join(word)));
+    command.env("PYTHONHOME", root.join("usr")).env("PYTHONDONTWRITEBYTECODE", "1");
+    Ok(command)
 }
 
 /// Returns a path that is valid in every mount namespace.

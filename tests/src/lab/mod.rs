@@ -44,7 +44,7 @@ use anyhow::{Context, Result, ensure};
 
 pub use cli::{Cli, CliError, program};
 pub use cluster::{Cluster, EnginesStart, Options, run, run_with};
-pub use compose::{ComposeVersion, Project};
+pub use compose::{ComposeVersion, Project, python_with_docker_py};
 pub use container::{Attached, Container};
 pub use daemon::{Daemon, DaemonOptions};
 pub use disk::Disk;

@@ -1,0 +1,30 @@
+//! The discovery socket, with real engines and real tools. Each scenario has many steps, because the start of the
+//! engines costs most of its time.
+
+mod caller;
+mod limits;
+mod oracle;
+mod power;
+mod secrets;
+mod tools;
+mod traefik;
+
+use std::time::Duration;
+
+use anyhow::Result;
+use pontoon_tests::lab::{Cluster, IMAGE};
+
+/// Time limit for a change to appear at a socket.
+const SOON: Duration = Duration::from_secs(20);
+
+/// Label with the name of a container's node.
+const NODE_LABEL: &str = "com.docker.pontoon.node";
+
+/// Starts a container whose command is a script. `options` are options of `docker run`.
+fn run_script(cluster: &Cluster, host: usize, options: &str, script: &str) -> Result<()> {
+    let mut args = vec!["run", "-d"];
+    args.extend(options.split_whitespace());
+    args.extend([IMAGE, "sh", "-c", script]);
+
+    cluster.engine(host).docker_args(&args).map(drop)
+}
