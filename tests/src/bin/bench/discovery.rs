@@ -17,10 +17,13 @@ use tokio::runtime::Runtime;
 use self::client::{Reload, Socket};
 use crate::stats::{median, ms, number, ratio};
 
-/// Default number of containers on a host.
+/// Default number of local containers.
 pub(crate) const CONTAINERS: u16 = 300;
-/// Number of other hosts in the large cluster.
-const MANY_HOSTS: u8 = 10;
+/// Ratio of the containers in the large cluster to those in the small cluster.
+const GROWTH: u16 = 10;
+/// Number of other hosts in the large cluster. It has no observer, because an observer would replace a learner whose
+/// daemon is stopped. That learner would lose the Raft id with which the benchmark reports.
+const MANY_HOSTS: u16 = 5;
 /// Number of reloads at each socket.
 const ROUNDS: usize = 15;
 /// Number of containers that the engine starts at the same time.
@@ -32,7 +35,7 @@ const DEADLINE: Duration = Duration::from_secs(60);
 /// Name of the network with discovery.
 const NETWORK: &str = "proxy";
 
-/// Runs the benchmark with this number of containers on each host, and returns the results.
+/// Runs the benchmark with this number of local containers, and returns the results.
 pub(crate) fn measure(runtime: &Runtime, containers: u16) -> Result<Section> {
     let mut section = None;
 
@@ -45,14 +48,14 @@ pub(crate) fn measure(runtime: &Runtime, containers: u16) -> Result<Section> {
             remote::report_containers(small, runtime, containers)?;
 
             with_cluster(MANY_HOSTS, |large| {
-                remote::report_containers(large, runtime, containers)?;
+                remote::report_containers(large, runtime, containers * (GROWTH / MANY_HOSTS))?;
 
                 let count = usize::from(containers);
                 let sockets = [
                     Socket { path: engine.socket(), ..Socket::discovery(local, count) },
                     Socket::discovery(local, count),
                     Socket::discovery(small, count),
-                    Socket::discovery(large, count * usize::from(MANY_HOSTS)),
+                    Socket::discovery(large, count * usize::from(GROWTH)),
                 ];
                 section = Some(compare(&sockets, &engine.version()?)?);
                 Ok(())
@@ -64,7 +67,7 @@ pub(crate) fn measure(runtime: &Runtime, containers: u16) -> Result<Section> {
 }
 
 /// Runs `work` on a cluster with [`NETWORK`]. The first host has the only engine, and is the only voter.
-fn with_cluster(other_hosts: u8, work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+fn with_cluster(other_hosts: u16, work: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let hosts = 1 + usize::from(other_hosts);
 
     run_with(Options { hosts, engines: vec![EngineKind::NEWEST], ..Options::default() }, |cluster| {

@@ -55,7 +55,7 @@ struct CommandLine {
     /// File for the report, in Markdown
     #[arg(long)]
     markdown: Option<PathBuf>,
-    /// Containers on each host in the benchmark `discovery`; fewer give a quick try
+    /// Local containers in the benchmark `discovery`; fewer give a quick try
     #[arg(long, default_value_t = discovery::CONTAINERS)]
     containers: u16,
     #[command(subcommand)]
@@ -102,7 +102,7 @@ enum Part {
     Growth,
     /// Time of `pontoon connections` and `pontoon why`, compared with ss
     Diagnosis,
-    /// A list and an inspection of 300 containers at the discovery socket, compared with the engine's socket and with 3,000
+    /// List and inspections of 300 containers at the discovery socket, compared with the engine and with 3,000
     Discovery,
     /// Boot of a host with ten containers without a majority, compared with a boot with one
     Boot,

@@ -1,4 +1,4 @@
-//! Running containers of other hosts that exist only in the state. Thousands of real containers do not fit on one machine.
+//! Running containers of other hosts that exist only in the state. One machine cannot run thousands of containers.
 
 use std::net::{IpAddr, Ipv4Addr};
 
