@@ -15,6 +15,9 @@ use super::listed::parse_port;
 use super::ports::exposed;
 use super::wire::none_is_empty;
 
+/// Networks on which a container has no aliases.
+const BUILT_IN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
+
 /// `GET /containers/ID/json`.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -54,6 +57,7 @@ struct HealthState {
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 struct Config {
+    hostname: String,
     image: String,
     #[serde(deserialize_with = "none_is_empty")]
     labels: Labels,
@@ -104,13 +108,21 @@ impl From<Described> for Description {
         };
 
         let published = network_settings.ports.into_iter().filter_map(|(port, bindings)| Some((port, bindings?)));
-        let attachments = network_settings.networks.into_iter().map(|(name, found)| (name, found.unwrap_or_default()));
+        let attachments = network_settings.networks.into_iter().map(|(name, found)| {
+            let mut attachment = found.unwrap_or_default();
+            if !BUILT_IN_NETWORKS.contains(&&*name) {
+                attachment.add_implicit_aliases(&listed.id, Some(&config.hostname));
+            }
+            (name, attachment)
+        });
+        let attachments = attachments.collect();
+
         Self {
             listed,
             network_mode: host_config.network_mode,
             exposed: config.exposed_ports.into_keys().collect(),
             published: published.collect(),
-            attachments: attachments.collect(),
+            attachments,
         }
     }
 }

@@ -126,6 +126,18 @@ impl Inventory {
 }
 
 impl Attachment {
+    /// Adds a container's short id and its host name to the aliases. Version 1.44 of the API has both there, and the
+    /// discovery socket announces that version. Later versions have only the user's aliases.
+    pub fn add_implicit_aliases(&mut self, id: &str, hostname: Option<&str>) {
+        let aliases = self.aliases.get_or_insert_default();
+
+        for name in [id.get(..12), hostname].into_iter().flatten() {
+            if !aliases.iter().any(|alias| alias == name) {
+                aliases.push(name.to_owned());
+            }
+        }
+    }
+
     /// Returns whether this connection, which the container lists under `name`, leads to a network. A container that
     /// does not run finds its network by name at the next start.
     pub(crate) fn leads_to(&self, name: &str, network: &NetworkDescription) -> bool {

@@ -219,7 +219,9 @@ impl<'a> Builder<'a> {
                 "exited".clone_into(&mut description.listed.status);
             }
             if listed.id == owner.id {
-                let attachment = remote_attachment(endpoint, network, in_engine, is_current);
+                let mut attachment = remote_attachment(endpoint, network, in_engine, is_current);
+                // The endpoint's aliases include the host name.
+                attachment.add_implicit_aliases(&owner.id, None);
                 description.network_mode.clone_from(&in_engine.name);
                 description.attachments.insert(in_engine.name.clone(), attachment);
             }
