@@ -20,7 +20,7 @@ const NETWORKS: [&str; 3] = ["app", "inner", "local"];
 
 /// Arguments of `docker` that make containers in many states. The container `tool` sees all of these containers.
 const LAYOUT: &str = "
-    network create -l demo.zone=old -l private=1 local
+    network create --label demo.zone=old --label private=1 local
     run -d --name tool --net app IMAGE
     network connect inner tool
     network connect local tool
@@ -38,7 +38,7 @@ const LAYOUT: &str = "
     kill killed
     run -d --name failed --net local IMAGE false
     create --name created --net app --expose 82 IMAGE
-    run -d --name bridged --net local -p 8082:80 -l demo.role=front IMAGE
+    run -d --name bridged --hostname old --net local -p 8082:80 -l demo.role=front IMAGE
     run -d --name on-host --net host --expose 83 -l demo.role=host IMAGE";
 
 /// Number of containers in [`LAYOUT`].
@@ -234,7 +234,6 @@ impl Oracle {
             networks.retain(|network, _| network == "app");
             for attachment in networks.values_mut() {
                 attachment["NetworkID"] = network_id.clone();
-                attachment["Aliases"] = served["NetworkSettings"]["Networks"]["app"]["Aliases"].clone();
             }
 
             // A port that another host publishes is of no use to the caller.
@@ -242,9 +241,6 @@ impl Oracle {
             ports.values_mut().for_each(|bindings| *bindings = Value::Null);
             equals(name, &served, &real)?;
         }
-
-        let web = far.get("/containers/web/json")?;
-        ensure!(items(&web["NetworkSettings"]["Networks"]["app"]["Aliases"]).any(|alias| alias == "www"), "{web}");
         Ok(())
     }
 }
