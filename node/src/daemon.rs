@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use parking_lot::RwLock;
-use pontoon_store::StoreSlot;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::TaskBoard;
+use pontoon_store::{StoreSlot, ThreadSafe};
 use tokio::sync::{Mutex, SetOnce};
 use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
@@ -40,16 +40,16 @@ pub struct Daemon {
     /// Neighbour tables of the host.
     pub(crate) neighbours: NeighbourLimits,
     /// Facts about Docker that the cluster's state does not have.
-    pub(crate) engine: Arc<EngineFacts>,
+    pub(crate) engine: ThreadSafe<Arc<EngineFacts>>,
     /// Subnets of the engine's networks of other drivers.
     pub(crate) foreign_subnets: Arc<parking_lot::Mutex<BTreeSet<IpNet>>>,
     /// DNS names of containers.
-    pub(crate) names: Arc<Resolver>,
+    pub(crate) names: ThreadSafe<Arc<Resolver>>,
     /// Counts of the discovery socket.
-    pub(crate) discovery: DiscoveryCounts,
+    pub(crate) discovery: ThreadSafe<DiscoveryCounts>,
     /// Data folder. The lock allows only one change of the cluster membership at a time.
-    pub(crate) data: Mutex<DataDir>,
-    member: RwLock<Option<Arc<Member>>>,
+    pub(crate) data: ThreadSafe<Mutex<DataDir>>,
+    member: ThreadSafe<RwLock<Option<Arc<Member>>>>,
     /// Task that renews this member's certificate.
     renewal: parking_lot::Mutex<Option<AbortHandle>>,
     /// Set once the daemon knows whether it is a member.
@@ -66,12 +66,12 @@ impl Daemon {
             tasks: TaskBoard::new(wall_clock),
             slot,
             stop,
-            engine: Arc::default(),
+            engine: ThreadSafe::new(Arc::default()),
             foreign_subnets: Arc::default(),
-            names: Arc::default(),
-            discovery: DiscoveryCounts::default(),
-            data: Mutex::new(data),
-            member: RwLock::new(None),
+            names: ThreadSafe::new(Arc::default()),
+            discovery: ThreadSafe::new(DiscoveryCounts::default()),
+            data: ThreadSafe::new(Mutex::new(data)),
+            member: ThreadSafe::new(RwLock::new(None)),
             renewal: parking_lot::Mutex::default(),
             settled: SetOnce::new(),
             copy: SetOnce::new(),

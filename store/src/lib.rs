@@ -48,6 +48,7 @@ pub use store::{
     NextRole, OpenError, Outlook, ProposeError, ReachError, ReadError, ReplicationStall, Requests, RollbackStatus,
     Store, StoreOptions, StoreStatus,
 };
+pub use thread_safe::ThreadSafe;
 pub use tls::{
     AdminKey, Authority, AuthorityError, Certificate, CertificateError, Certified, ClusterKey, Connection, HeldKey,
     KeyError, NodeKey, PresentedChain, PublicKey, server_name,

@@ -6,10 +6,11 @@ use std::ops::Deref;
 ///
 /// Without this wrapper, the compiler proves both traits for every future that holds the value, through all nested types.
 #[derive(Debug)]
-pub(crate) struct ThreadSafe<T>(T);
+pub struct ThreadSafe<T>(T);
 
 impl<T: Send + Sync> ThreadSafe<T> {
-    pub(crate) fn new(value: T) -> Self {
+    /// Wraps a value.
+    pub fn new(value: T) -> Self {
         Self(value)
     }
 }

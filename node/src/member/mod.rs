@@ -21,7 +21,7 @@ use parking_lot::Mutex;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
-use pontoon_store::{ReadError, Store};
+use pontoon_store::{ReadError, Store, ThreadSafe};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
@@ -52,22 +52,22 @@ pub struct Member {
     node: NodeId,
     raft_id: RaftId,
     store: Store,
-    pub(crate) reconciler: Reconciler,
+    pub(crate) reconciler: ThreadSafe<Reconciler>,
     /// Facts about this node's endpoints that the cluster's state does not have yet.
-    pub(crate) local_endpoints: Arc<LocalEndpoints>,
+    pub(crate) local_endpoints: ThreadSafe<Arc<LocalEndpoints>>,
     /// Number of endpoints that the collector has ended.
     reclaimed: AtomicU64,
     repairs: Mutex<Repairs>,
     /// Changes that the engine accepted and the cluster refused later.
-    pub(crate) reverted: Arc<RevertedChanges>,
-    pub(crate) events: Arc<events::Events>,
-    pub(crate) monitors: monitors::Monitors,
+    pub(crate) reverted: ThreadSafe<Arc<RevertedChanges>>,
+    pub(crate) events: ThreadSafe<Arc<events::Events>>,
+    pub(crate) monitors: ThreadSafe<monitors::Monitors>,
     /// True once the member knows enough after its start to tell tools which containers run.
     pub(crate) has_caught_up: AtomicBool,
     /// Ends the background tasks.
     stop: CancellationToken,
     /// `None` before the tasks start, and after they have ended.
-    background: Mutex<Option<Background>>,
+    background: ThreadSafe<Mutex<Option<Background>>>,
 }
 
 /// Repairs in this node's container engine: networks and connections that Docker had lost and that pontoond restored.
@@ -107,16 +107,16 @@ impl Member {
             node: membership.node,
             raft_id: membership.raft_id,
             store,
-            reconciler,
-            local_endpoints: carried.local_endpoints,
+            reconciler: ThreadSafe::new(reconciler),
+            local_endpoints: ThreadSafe::new(carried.local_endpoints),
             reclaimed: AtomicU64::new(0),
             repairs: Mutex::default(),
-            reverted: carried.reverted,
-            events: carried.events,
-            monitors: monitors::Monitors::default(),
+            reverted: ThreadSafe::new(carried.reverted),
+            events: ThreadSafe::new(carried.events),
+            monitors: ThreadSafe::new(monitors::Monitors::default()),
             has_caught_up: AtomicBool::new(false),
             stop,
-            background: Mutex::new(None),
+            background: ThreadSafe::new(Mutex::new(None)),
         }
     }
 
