@@ -64,7 +64,8 @@ fn sleeping(tree: &Tree) -> Vec<String> {
 /// Returns the occurrences of the words in the code of these files.
 fn find<'a>(files: impl Iterator<Item = (&'a str, &'a str)>, words: &[&str], why: &str) -> Vec<String> {
     let mut offences = Vec::new();
-    for (path, text) in files {
+    // `code` is slow, and few files have one of the words.
+    for (path, text) in files.filter(|(_, text)| words.iter().any(|word| text.contains(word))) {
         for (number, line) in code(text).lines().enumerate() {
             for word in words.iter().filter(|word| has_word(line, word)) {
                 offences.push(format!("{path}:{}: {word} {why}", number + 1));
