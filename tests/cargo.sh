@@ -47,5 +47,6 @@ locked() {
 }
 
 locked restore
-cargo "$@"
+# The compiler allocates with jemalloc, and is faster with huge pages. The workspace's programs ignore this variable.
+MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} cargo "$@"
 locked save
