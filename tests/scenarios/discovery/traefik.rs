@@ -8,7 +8,7 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use pontoon_tests::lab::{Cluster, Netns};
+use pontoon_tests::lab::{Cluster, Netns, setup_path};
 use pontoon_tests::{elapse, time_limit, wait_closely, wait_for};
 use pontoon_timing::bench_bound;
 use serde_json::json;
@@ -29,10 +29,12 @@ const NO_ROUTE: &str = "404";
 
 #[test]
 fn the_recipe_with_restarts_and_dead_hosts() -> Result<()> {
-    recipes::on_hosts(2, |cluster| {
+    let page = recipes::read("recipes/traefik.md")?;
+
+    recipes::on_hosts(2, &page, |cluster| {
         let proxy = Proxy { from: cluster.outside().clone(), address: (cluster.hosts()[0].address, 80).into() };
 
-        the_recipe_loses_no_request(cluster, &proxy)?;
+        the_recipe_loses_no_request(cluster, &proxy, &page)?;
         a_container_is_routed_after_its_health(cluster, &proxy)?;
         restarts_of_the_daemons_lose_no_request(cluster, &proxy)?;
         a_dead_host_leaves(cluster, &proxy)?;
@@ -43,11 +45,10 @@ fn the_recipe_with_restarts_and_dead_hosts() -> Result<()> {
     })
 }
 
-fn the_recipe_loses_no_request(cluster: &Cluster, proxy: &Proxy) -> Result<()> {
-    let page = recipes::read("recipes/traefik.md")?;
+fn the_recipe_loses_no_request(cluster: &Cluster, proxy: &Proxy, page: &str) -> Result<()> {
     let (preparation, deployment) = page.split_once("\n## The deployment\n").context("no deployment")?;
 
-    recipes::load_images(cluster, 0, "traefik.tar")?;
+    recipes::load_images(cluster, 0, &setup_path("traefik.tar"))?;
     let mut reader = Reader::new(cluster)?;
     recipes::write(&reader.folder(0).join("proxy/dynamic/tls.yaml"), &default_certificate()?)?;
     reader.form_cluster()?;

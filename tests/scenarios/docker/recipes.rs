@@ -4,14 +4,17 @@
 mod consul;
 mod output;
 
+use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
 use pontoon_tests::wait_for;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use super::{knows_the_engines, site};
@@ -161,17 +164,53 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<()> {
     fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))
 }
 
-/// Loads an archive of the set-up into a host's engine.
-pub(crate) fn load_images(cluster: &Cluster, host: usize, archive: &str) -> Result<()> {
-    let images = File::open(setup_path(archive)).with_context(|| format!("no {archive}: run tests/setup.sh slow"))?;
+/// Entry of `manifest.json` in an archive for `docker load`.
+#[derive(Deserialize, Serialize)]
+#[serde(rename_all = "PascalCase")]
+struct Image {
+    config: String,
+    repo_tags: Vec<String>,
+    layers: Vec<String>,
+}
+
+/// Writes an archive with busybox and the images that a text names. An engine needs seconds to load all images.
+fn images_of(cluster: &Cluster, text: &str) -> Result<PathBuf> {
+    let all = setup_path("recipes.tar");
+    let folder = cluster.file("images");
+    fs::create_dir(&folder)?;
+    let tar = |args: &[&str], archive: &Path, members: &[&str]| {
+        let status = Command::new("tar").args(args).arg(archive).args(members).current_dir(&folder).status()?;
+        ensure!(status.success(), "tar failed on {}: run tests/setup.sh slow", archive.display());
+        Ok(())
+    };
+    tar(&["--wildcards", "-xf"], &all, &["*.json"])?;
+
+    let manifest = folder.join("manifest.json");
+    let mut images: Vec<Image> = serde_json::from_slice(&fs::read(&manifest)?)?;
+    let is_named = |tag: &String| tag.split(':').next().is_some_and(|name| name == "busybox" || text.contains(name));
+    let named = images.iter().filter(|image| image.repo_tags.iter().any(is_named));
+    let layers: BTreeSet<String> = named.flat_map(|image| image.layers.clone()).collect();
+    // Images with the same layers cost nothing, and a following page may need them.
+    images.retain(|image| image.layers.iter().all(|layer| layers.contains(layer)));
+    fs::write(manifest, serde_json::to_vec(&images)?)?;
+
+    let archive = cluster.file("images.tar");
+    tar(&["-xf"], &all, &layers.iter().map(String::as_str).collect::<Vec<_>>())?;
+    tar(&["-cf"], &archive, &["."])?;
+    Ok(archive)
+}
+
+/// Loads an archive of images into a host's engine.
+pub(crate) fn load_images(cluster: &Cluster, host: usize, archive: &Path) -> Result<()> {
+    let images = File::open(archive).with_context(|| format!("no {}: run tests/setup.sh slow", archive.display()))?;
     let loaded = cluster.engine(host).docker_command(&["load", "--quiet"]).stdin(images).output()?;
     ensure!(loaded.status.success(), "{}", String::from_utf8_lossy(&loaded.stderr));
     Ok(())
 }
 
-/// Loads the images of the recipes into a host's engine, and installs the newest Compose.
-fn prepare(cluster: &Cluster, host: usize) -> Result<()> {
-    load_images(cluster, host, "recipes.tar")?;
+/// Loads an archive of images into a host's engine, and installs the newest Compose.
+fn prepare(cluster: &Cluster, host: usize, images: &Path) -> Result<()> {
+    load_images(cluster, host, images)?;
 
     let compose = ComposeVersion::Newest.command()?;
     let words = [compose.get_program()].into_iter().chain(compose.get_args());
@@ -195,12 +234,13 @@ fn platform(name: &str) -> Result<String> {
 }
 
 /// Runs a scenario on hosts that have the images of the recipes, and are in no cluster yet.
-pub(crate) fn on_hosts(hosts: usize, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+pub(crate) fn on_hosts(hosts: usize, text: &str, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let args = vec!["--metrics".to_owned(), "0.0.0.0:7302".to_owned()];
     let daemon = DaemonOptions { args, ..DaemonOptions::default() };
     let options = Options { hosts, engines: vec![EngineKind::NEWEST; hosts], daemon, ..Options::default() };
     run_with(options, |cluster| {
-        (0..hosts).try_for_each(|host| prepare(cluster, host))?;
+        let images = images_of(cluster, text)?;
+        (0..hosts).try_for_each(|host| prepare(cluster, host, &images))?;
         scenario(cluster)
     })
 }
@@ -209,7 +249,7 @@ pub(crate) fn on_hosts(hosts: usize, scenario: impl FnOnce(&mut Cluster) -> Resu
 fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
     let text = read(page)?;
     let hosts = if text.contains("host3# ") { 3 } else { 2 };
-    on_hosts(hosts, |cluster| {
+    on_hosts(hosts, &text, |cluster| {
         let mut reader = Reader::new(cluster)?;
         if !text.contains("pontoon init") {
             reader.form_cluster()?;
@@ -308,8 +348,9 @@ pub(crate) fn percent_encoded(text: &str) -> String {
 fn platforms() -> Result<()> {
     super::on_engines(&[EngineKind::NEWEST; 2], |cluster| {
         let mut reader = Reader::new(cluster)?;
+        let images = images_of(cluster, &(platform("Kamal")? + &platform("Dokploy")?))?;
         for host in [0, 1] {
-            prepare(cluster, host)?;
+            prepare(cluster, host, &images)?;
         }
         for name in ["Kamal", "Dokploy"] {
             reader.follow(&platform(name)?)?;
@@ -350,8 +391,9 @@ fn coolify_in_a_cloud() -> Result<()> {
         let resolver = site::name_server(cluster)?;
         let mut reader = Reader::new(cluster)?;
         let page = platform("Coolify")?;
+        let images = images_of(cluster, &page)?;
         for host in [0, 1] {
-            prepare(cluster, host)?;
+            prepare(cluster, host, &images)?;
             write(&reader.folder(host).join("compose.yaml"), compose_file(&page)?)?;
         }
         reader.follow(&page)?;
