@@ -152,12 +152,17 @@ SCRIPTS = .ci/run $(filter-out $(OLDER_SCRIPTS),$(shell git ls-files '*.sh'))
 OLDER_SCRIPTS := docs/build.sh $(addprefix packaging/,build.sh install.sh release.sh) \
   $(addprefix tests/,demo.sh images/make.sh kernels/run.sh mutants/run.sh)
 
+# rustdoc needs the checked crates. With the environment of `cargo clippy -- -D warnings`, and with the features that
+# `--examples` selects, cargo takes them from the first run of clippy. A mismatch only costs time.
+AS_CLIPPY = RUSTC_WORKSPACE_WRAPPER="$$(rustc --print sysroot)/bin/clippy-driver" \
+  CLIPPY_ARGS=-D__CLIPPY_HACKERY__warnings__CLIPPY_HACKERY__
+
 lint: bpf-check lint-page ## Formatting, lints, documentation, licences
 	cargo fmt --all --check
 	shellcheck --external-sources $(SCRIPTS)
 	$(CARGO) clippy --locked --workspace --features pontoon-tests/bench --all-targets -- -D warnings
 	$(CARGO) clippy --locked --package pontoon-sim --features sim,pontoon-node/plaintext --all-targets -- -D warnings
-	RUSTDOCFLAGS="-D warnings" $(CARGO) doc --locked --workspace --no-deps --document-private-items
+	RUSTDOCFLAGS="-D warnings" $(AS_CLIPPY) $(CARGO) doc --locked --workspace --lib --bins --examples --no-deps --document-private-items
 	cargo deny --workspace check licenses bans sources
 
 WEB := $(abspath $(TARGET))/tools/web/node_modules/.bin
