@@ -15,6 +15,8 @@ mod english;
 mod files;
 #[path = "tidy/floors.rs"]
 mod floors;
+#[path = "tidy/fuzz.rs"]
+mod fuzz;
 #[path = "tidy/imports.rs"]
 mod imports;
 #[path = "tidy/length.rs"]

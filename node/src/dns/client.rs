@@ -153,7 +153,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_no_file_causes_unbounded_work(text in "(nameserver |search |options ndots:|1.1.1.1 |db |[0-9%#\n]|.){0,200}") {
+        fn no_file_causes_unbounded_work(text in "(nameserver |search |options ndots:|1.1.1.1 |db |[0-9%#\n]|.){0,200}") {
             let files = ResolverFiles::parse(text.as_bytes(), text.as_bytes());
             prop_assert!(files.in_hosts("db").len() <= MAX_ADDRESSES && files.candidates("db").len() <= 7);
         }

@@ -330,7 +330,7 @@ fn the_manual_lists_every_label() {
 
 proptest::proptest! {
     #[test]
-    fn fuzz_a_commented_line_changes_no_label(comment in "[0-9a-zé:=,;#/ \t-]{0,30}") {
+    fn a_commented_line_changes_no_label(comment in "[0-9a-zé:=,;#/ \t-]{0,30}") {
         for (key, value) in [(PUBLISH_LABEL, "80"), (MOVABLE_LABEL, "10.0.1.7"), (ALLOW_LABEL, "web:80")] {
             assert_eq!(stored(key, &format!("#{comment}\n{value} #{comment}")), value);
         }

@@ -224,7 +224,7 @@ proptest! {
     }
 
     #[test]
-    fn fuzz_rules_of_labels(text in "(name=|label=|host|web|[0-9]{1,5}|/udp|all|[-:;,= ]|\\PC){0,12}") {
+    fn the_ports_of_a_label_survive_their_text(text in "(name=|label=|host|web|[0-9]{1,5}|/udp|all|[-:;,= ]|\\PC){0,12}") {
         for allow::LabelRule { ports, .. } in allow::parse(&text).flatten() {
             let written: Vec<String> = ports.iter().map(Traffic::to_string).collect();
             prop_assert_eq!(Traffic::parse_list(&written.join(",")), Ok(ports));

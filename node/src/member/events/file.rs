@@ -111,7 +111,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_damage_keeps_the_earlier_events(end: Vec<u8>) {
+        fn damage_keeps_the_earlier_events(end: Vec<u8>) {
             prop_assert_eq!(&decode(&[RECORDED, &end].concat())[0], &event());
         }
     }

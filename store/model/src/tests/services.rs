@@ -177,7 +177,7 @@ fn a_port_has_no_address_and_no_range() {
 proptest::proptest! {
     /// The log has terms and ports as text, and every member must read what the leader has written.
     #[test]
-    fn fuzz_terms_and_ports_survive_their_text(text in "(name=|label=|alias=)?[aZ=, :/.1-9é\u{feff}]{0,6}(/udp)?") {
+    fn terms_and_ports_survive_their_text(text in "(name=|label=|alias=)?[aZ=, :/.1-9é\u{feff}]{0,6}(/udp)?") {
         if let Ok(term) = text.parse::<Term>() {
             assert_eq!(term.to_string().parse(), Ok(term));
         }

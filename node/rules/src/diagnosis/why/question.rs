@@ -141,7 +141,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn fuzz_a_printed_question_keeps_its_port(to in "(db|fd00|::|[0-9]{1,3}|/udp|[:@]){1,8}") {
+        fn a_printed_question_keeps_its_port(to in "(db|fd00|::|[0-9]{1,3}|/udp|[:@]){1,8}") {
             if let Ok(question) = Question::parse("web", &to) {
                 prop_assert_eq!(Question::parse("web", &question.target()).map(|again| again.port), Ok(question.port));
             }
