@@ -111,9 +111,9 @@ test-tunnels: ## Bad days of encrypted networks, on the kernels of Debian 12 and
 	@FILTER=tunnels:: LIMIT=2400 tests/kernels/run.sh $(KERNELS)
 
 fuzz: MINUTES = 5
-fuzz: ## Feed each parser with damaged input for MINUTES=5 (FILTER=backup selects targets)
-	@tests/setup.sh test
-	@PONTOON_FUZZ_SECONDS=$$(($(MINUTES) * 60)) tests/run.sh fuzz
+fuzz: ## Fuzz each parser for MINUTES=5, guided by coverage (FILTER=backup selects targets; JOBS=1 runs one at a time)
+	@tests/setup.sh fuzz
+	@tests/fuzz/run.sh $$(($(MINUTES) * 60))
 
 sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (SEED=7: that one, told; BUG=stale-read: planted)
 	$(CARGO) run --quiet --locked $(SIM) -- \

@@ -11,7 +11,7 @@
 #   packages    test-packages  need further distributions
 #   clients     test-clients   need foreign clients
 #   engines     test-engines   the scenarios with Docker that also work with the older engines
-#   fuzz        fuzz           the fuzz targets of `unit` and `system`
+#   fuzz        fuzz           the random calls to the plugin; tests/fuzz/run.sh runs the fuzz targets
 #   timed       bench          the modules that call `bench_bound`
 #
 # Without a group, the script only builds. The modules `kernels` and `tunnels` run in QEMU: tests/kernels/run.sh.
@@ -29,7 +29,7 @@ declare -A groups=(
   [long]='binary(scenarios) & test(before_release)'
   [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
   [clients]='binary(scenarios) & test(/^(clients|page::browser)::/)'
-  [fuzz]='test(/::fuzz(_|::random)/)'
+  [fuzz]='binary(scenarios) & test(/^plugin::fuzz::random/)'
 )
 emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
 groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[long]}) | (${groups[packages]}) | ($emulated))"

@@ -98,6 +98,7 @@ case ${1:-} in
   check) packages "${lints[@]}"; deny ;;
   scripts) packages "${scripting[@]}"; web_tools ;;
   docs) packages pip3:python3-pip; mdbook ;;
+  fuzz) packages jq:jq c++:g++ ;;
   mutants) mutants ;;
   clean) clean_cache ;;
   *) sed -n '2,7s/^# \?//p' "$0" >&2; exit 2 ;;
