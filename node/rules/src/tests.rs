@@ -5,6 +5,7 @@ mod encryption;
 mod events;
 mod fast_path;
 mod firewall;
+mod fuzz;
 mod labels;
 mod mtu;
 mod names;

@@ -206,7 +206,7 @@ fn publish(ports: &str) -> (String, String) {
 }
 
 /// Returns the value of a label as the cluster stores it.
-fn stored(key: &str, value: &str) -> String {
+pub(super) fn stored(key: &str, value: &str) -> String {
     let mut labels = ContainerLabels::new([(key.into(), value.into())].into(), |_, _| false);
     labels.effective.remove(key).unwrap_or_default()
 }

@@ -7,6 +7,7 @@ mod discovery;
 mod encryption;
 mod endpoints;
 mod engines;
+mod fuzz;
 mod invariants;
 mod leases;
 mod limits;
