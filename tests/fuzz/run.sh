@@ -17,6 +17,8 @@ seconds=${1:-}
 
 runs=$target/fuzz/runs
 row='%-58s %10s %15s %13s\n'
+# Exit status of `timeout`.
+timed_out=124
 # This scenario calls a real daemon, so libFuzzer cannot guide the scenario.
 scenario=plugin::fuzz::random_calls_are_answered_and_leave_nothing
 
@@ -55,23 +57,27 @@ fuzz() {
 
   # The lines of libFuzzer look like `#4096 DONE cov: 512 ft: …`.
   first=$(awk '$2 == "INITED" { print $4 }' "$folder/log")
-  read -r inputs last < <(awk '$2 == "DONE" { print substr($1, 2), $4 }' "$folder/log") || status=1
+  inputs=$(awk '$2 == "DONE" { print substr($1, 2) }' "$folder/log")
+  last=$(awk '$2 == "DONE" { print $4 }' "$folder/log")
 
-  if [[ $status -eq 0 ]]; then
+  # A test that has not called libFuzzer also ends with status 0.
+  if [[ $status -eq 0 && -n $inputs ]]; then
     # shellcheck disable=SC2059 # The heading shares the format.
     printf "$row" "$2" "$inputs" "$first" "$last"
   else
     echo "$2 FAILED"
-    describe_failure "$2" "$folder" >"$folder/failure"
+    describe_failure "$2" "$folder" "$status" >"$folder/failure"
   fi
 }
 
-# Prints the cause of a failure, and the input as a Rust literal: `describe_failure NAME FOLDER`.
+# Prints the cause of a failure, and the input as a Rust literal: `describe_failure NAME FOLDER STATUS`.
 describe_failure() {
   local file
   printf '\n%s failed. The whole log is %s\n' "$1" "$2/log"
-  # The other lines are the progress of libFuzzer, and its advice to use a sanitizer.
-  grep -vE '^(#[0-9]+|INFO:|NOTE:|running 1 test|$)|NEW_FUNC|_sanitizer_|AddressSanitizer|^(MS:|0x|Base64:)' "$2/log" || true
+  [[ $3 -ne $timed_out ]] || echo "the target hung"
+
+  # Omits the progress of libFuzzer, and its last words, which repeat the input in the syntax of C.
+  sed -E '/^(#[0-9]+|INFO:|running 1 test|$)|NEW_FUNC|_sanitizer_/d; /libFuzzer: deadly signal|^MS:/,$d' "$2/log"
 
   # After a hang or a stack overflow, the test could not print its input.
   ! grep -q '^input: b"' "$2/log" || return 0

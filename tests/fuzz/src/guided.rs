@@ -3,18 +3,21 @@
 //! The macro of `libfuzzer-sys` needs a program for each target. Our targets are unit tests with access to private code,
 //! so this module calls libFuzzer as a library: <https://llvm.org/docs/LibFuzzer.html#using-libfuzzer-as-a-library>.
 
-#![expect(unsafe_code, reason = "libfuzzer-sys does not wrap LLVMFuzzerRunDriver")]
+#![expect(unsafe_code, reason = "no crate in use wraps LLVMFuzzerRunDriver or sigaltstack")]
 
 use std::cell::Cell;
 use std::ffi::{CString, c_char, c_int};
 use std::path::Path;
-use std::{env, fs, process, ptr, slice};
+use std::{env, fs, io, process, ptr, slice};
 
 // The crate links libFuzzer.
 #[cfg(libfuzzer)]
 use libfuzzer_sys as _;
 
 use crate::check;
+
+/// Size of the stack for signal handlers, in bytes. The stack that Rust provides has only a few kilobytes.
+const SIGNAL_STACK_BYTES: usize = 1 << 20;
 
 type Target<'a> = dyn Fn(&[u8]) + 'a;
 type Callback = unsafe extern "C" fn(data: *const u8, length: usize) -> c_int;
@@ -35,6 +38,7 @@ pub(crate) fn run(samples: &[Vec<u8>], target: &Target<'_>) -> ! {
 
     let corpus = format!("{folder}/corpus");
     write_samples(Path::new(&corpus), samples);
+    enlarge_signal_stack();
 
     let arguments = [
         "libfuzzer".to_owned(),
@@ -63,6 +67,16 @@ fn write_samples(corpus: &Path, samples: &[Vec<u8>]) {
     for (number, sample) in samples.iter().enumerate() {
         fs::write(corpus.join(format!("sample-{number}")), sample).expect("the corpus is our own folder");
     }
+}
+
+/// After a stack overflow, libFuzzer needs this room to save the input.
+fn enlarge_signal_stack() {
+    let memory = vec![0_u8; SIGNAL_STACK_BYTES].leak();
+    let stack = libc::stack_t { ss_sp: memory.as_mut_ptr().cast(), ss_flags: 0, ss_size: memory.len() };
+
+    // SAFETY: The memory is never freed, and has no other user.
+    let status = unsafe { libc::sigaltstack(&raw const stack, ptr::null_mut()) };
+    assert_eq!(status, 0, "sigaltstack failed: {}", io::Error::last_os_error());
 }
 
 /// Checks one input of libFuzzer. A finding aborts the process, and libFuzzer then saves the input.

@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, RngSeed, TestError, TestRunner};
 
 use crate::check;
 
-/// Number of edited samples. A target takes about a second for this number.
+/// Number of edited samples for each target.
 const CASES: u32 = 500;
 
 /// Calls the target with each sample, and then with edited samples. Panics with the smallest failing edit.
