@@ -233,7 +233,7 @@ fn platform(name: &str) -> Result<String> {
     section.map(str::to_owned).with_context(|| format!("docs/recipes/platforms.md has no section {name}"))
 }
 
-/// Runs a scenario on hosts that have the images of the recipes, and are in no cluster yet.
+/// Runs a scenario on hosts that have the images that a text names, and are in no cluster yet.
 pub(crate) fn on_hosts(hosts: usize, text: &str, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let args = vec!["--metrics".to_owned(), "0.0.0.0:7302".to_owned()];
     let daemon = DaemonOptions { args, ..DaemonOptions::default() };
