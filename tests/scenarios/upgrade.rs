@@ -117,6 +117,7 @@ fn old_daemons_of_a_lower_feature_level_prevent_newer_features() -> Result<()> {
             "policy mode n enforce",
             "policy allow n --from web --to db",
             "network create e --multicast",
+            "network set n --discover traefik.",
             "network create e --label pontoon.policy=enforce",
             "network set n --label pontoon.policy=enforce",
         ] {

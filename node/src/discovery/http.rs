@@ -4,7 +4,7 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use hyper::StatusCode;
+use axum::http::StatusCode;
 use pontoon_rules::features::discovery::answers::API_VERSION;
 use pontoon_rules::features::discovery::error::ApiError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};

@@ -14,6 +14,7 @@ use prometheus_client::metrics::histogram::Histogram;
 
 use super::families::{MemberData, MetricsData, text};
 use super::usage::Usage;
+use crate::daemon::counts::DiscoveryCounts;
 use crate::dns::Counts;
 
 const ALERTS: &str = include_str!("../../../../docs/alerts.yml");
@@ -81,9 +82,11 @@ fn three_nodes() -> MetricsData {
     let log_sync_seconds = Histogram::new([0.001, 0.01]);
     [0.0005, 0.002, 0.0045, 0.2].into_iter().for_each(|seconds| log_sync_seconds.observe(seconds));
     let task = |state: v1::TaskState| v1::TaskStatus { state: state.into(), ..Default::default() };
+    let discovery = DiscoveryCounts::default();
+    discovery.requests.get_or_create(&[("status", 200)]).inc();
     let known = MetricsData {
         names: Some(Counts::default()),
-        discovery: Some(Default::default()),
+        discovery: Some(discovery),
         status: v1::StatusResponse {
             version: "0.1.0".into(),
             cluster_id: "00ff".into(),

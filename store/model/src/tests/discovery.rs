@@ -50,12 +50,13 @@ fn a_prefix_matches_in_any_case_and_at_no_other_place() {
 
 #[test]
 fn discovery_waits_until_each_node_knows_it() {
-    let (world, network) = World::with_network();
-    let mut world = world.at_level(DISCOVERY - 1);
+    let (_, network) = World::with_network();
+    let create = |prefixes| Command::CreateNetwork(CreateNetwork { discover: texts(prefixes), ..named("proxy") });
 
-    world.refused(set(&network, &["traefik."]), Reason::FeatureLevelTooLow, &[]);
-    let wanted = CreateNetwork { discover: texts(&["traefik."]), ..named("proxy") };
-    world.refused(Command::CreateNetwork(wanted), Reason::FeatureLevelTooLow, &[]);
+    assert_eq!(set(&network, &["traefik."]).feature_level(), DISCOVERY);
+    assert_eq!(create(&["traefik."]).feature_level(), DISCOVERY);
+    assert!(create(&[]).feature_level() < DISCOVERY);
+    assert!(Command::ConfigureNetwork(unchanged(network.id)).feature_level() < DISCOVERY);
 }
 
 #[test]

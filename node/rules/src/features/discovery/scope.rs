@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Endpoint;
 use pontoon_model::state::State;
+use pontoon_proto::ShellCommand;
 
 use super::error::ApiError;
 use crate::cluster::hosts::Doubts;
@@ -68,13 +69,13 @@ impl<'a> Sources<'a> {
     /// The caller is on no network with discovery, or the node cannot tell yet.
     pub fn scope(&self, caller: &Caller) -> Result<Scope, ApiError> {
         match caller {
-            Caller::Namespace(key) => self.scope_of_container(key),
-            Caller::Root if self.observes => self.scope_of_host(self.state.networks_of_node(self.me), "this host", ""),
-            Caller::Root => self.scope_of_host(self.state.networks.keys().copied().collect(), "this host", ""),
+            Caller::Namespace(key) => self.scope_of_container(key, caller),
+            Caller::Root if self.observes => self.scope_of_host(self.state.networks_of_node(self.me), caller),
+            Caller::Root => self.scope_of_host(self.state.networks.keys().copied().collect(), caller),
             Caller::RootOnHostNetwork => {
                 let exposed = self.state.links_on(self.me).filter(|link| link.exposure.is_some());
                 let networks = exposed.map(|link| link.network).collect();
-                self.scope_of_host(networks, "the host of this container", ", and pontoon expose NETWORK")
+                self.scope_of_host(networks, caller)
             }
             Caller::HostUser => Err(ApiError::new(
                 ApiError::FORBIDDEN,
@@ -99,24 +100,18 @@ impl<'a> Sources<'a> {
         self.inventory?.networks.get(&copy.id)
     }
 
-    /// Returns the networks with discovery among `networks`, and all bridges: a host is on each of its bridges. `who`
-    /// and `further_step` are parts of the refusal.
-    fn scope_of_host(
-        &self,
-        mut networks: BTreeSet<NetworkId>,
-        who: &str,
-        further_step: &str,
-    ) -> Result<Scope, ApiError> {
+    /// Returns the networks with discovery among `networks`, and all bridges: a host is on each of its bridges.
+    fn scope_of_host(&self, mut networks: BTreeSet<NetworkId>, caller: &Caller) -> Result<Scope, ApiError> {
         networks.retain(|network| self.has_discovery(*network));
         if networks.is_empty() {
-            return Err(no_network(who, further_step));
+            return Err(no_network(caller));
         }
 
         let bridges = self.inventory()?.networks.values().filter(|network| network.driver == "bridge");
         self.complete(networks, bridges.map(|network| network.id.clone()).collect())
     }
 
-    fn scope_of_container(&self, key: &str) -> Result<Scope, ApiError> {
+    fn scope_of_container(&self, key: &str, caller: &Caller) -> Result<Scope, ApiError> {
         let endpoints = self.state.endpoints_of_sandbox(self.me, key);
         let endpoints: Vec<&Endpoint> = endpoints.filter(|endpoint| self.has_discovery(endpoint.network)).collect();
 
@@ -126,7 +121,7 @@ impl<'a> Sources<'a> {
             if self.state.containers_of_node(self.me).any(is_starting) {
                 return Err(ApiError::not_ready("a container is starting, and it may be the caller"));
             }
-            return Err(no_network("this container", ""));
+            return Err(no_network(caller));
         };
 
         self.complete(endpoints.iter().map(|endpoint| endpoint.network).collect(), self.bridges_of(first)?)
@@ -160,10 +155,17 @@ impl<'a> Sources<'a> {
     }
 }
 
-fn no_network(who: &str, further_step: &str) -> ApiError {
-    let message = format!(
-        "{who} is on no network with discovery: name the labels to share, as in \
-         pontoon network set NETWORK --discover traefik.{further_step}"
-    );
+/// Returns the refusal of a caller without a network with discovery.
+fn no_network(caller: &Caller) -> ApiError {
+    let share = ShellCommand::new("pontoon network set NETWORK --discover traefik.");
+    let (who, cure) = match caller {
+        Caller::Namespace(_) => ("this container", share),
+        Caller::RootOnHostNetwork => {
+            ("the host of this container", share.and(ShellCommand::new("pontoon expose NETWORK")))
+        }
+        Caller::Root | Caller::HostUser => ("this host", share),
+    };
+
+    let message = format!("{who} is on no network with discovery: name the labels to share, as in {cure}");
     ApiError::new(ApiError::FORBIDDEN, message)
 }

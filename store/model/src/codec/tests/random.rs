@@ -110,6 +110,20 @@ fn network(dice: &Dice) -> CreateNetwork {
     }
 }
 
+fn network_change(state: &State, dice: &Dice, node: NodeId) -> ConfigureNetwork {
+    let Dice { a, b, c, .. } = *dice;
+    ConfigureNetwork {
+        network: pick(state.networks.keys().copied(), a, NetworkId(9999)),
+        mtu: [None, Some(WantedMtu::Auto), Some(WantedMtu::Fixed(1250 + u32::from(b)))][usize::from(c) % 3],
+        set_labels: [(format!("k{}", b % 3), "v".to_owned())].into(),
+        remove_labels: vec![format!("k{}", c % 3)],
+        description: (c % 2 == 0).then(|| "x".repeat(usize::from(a) % 2)),
+        encrypted: (a % 3 == 0).then_some(c % 4 != 0),
+        skip: (c % 5 == 0).then_some(node).into_iter().collect(),
+        discover: (a % 2 == 0).then(|| LabelPrefixes { prefixes: vec![["off", "caddy"][usize::from(c) % 2].into()] }),
+    }
+}
+
 /// Returns the command for a network of an engine, with a subnet that the engine has claimed, if any.
 fn engine_network(state: &State, dice: &Dice, node: NodeId) -> CreateNetwork {
     let Dice { a, b, .. } = *dice;
@@ -465,17 +479,7 @@ fn command(state: &State, dice: &Dice) -> Command {
         }),
         7 => Command::SetVoting { node, voting: [Voting::Auto, Voting::Promoted, Voting::Demoted][usize::from(b) % 3] },
         8..=10 => Command::CreateNetwork(network(dice)),
-        11 if b % 2 == 0 => Command::ConfigureNetwork(ConfigureNetwork {
-            network: pick(state.networks.keys().copied(), a, NetworkId(9999)),
-            mtu: [None, Some(WantedMtu::Auto), Some(WantedMtu::Fixed(1250 + u32::from(b)))][usize::from(c) % 3],
-            set_labels: [(format!("k{}", b % 3), "v".to_owned())].into(),
-            remove_labels: vec![format!("k{}", c % 3)],
-            description: (c % 2 == 0).then(|| "x".repeat(usize::from(a) % 2)),
-            encrypted: (a % 3 == 0).then_some(c % 4 != 0),
-            skip: (c % 5 == 0).then_some(node).into_iter().collect(),
-            discover: (a % 2 == 0)
-                .then(|| LabelPrefixes { prefixes: vec![["off", "caddy"][usize::from(c) % 2].into()] }),
-        }),
+        11 if b % 2 == 0 => Command::ConfigureNetwork(network_change(state, dice, node)),
         11 => Command::RemoveNetwork { network: pick(state.networks.keys().copied(), a, NetworkId(9999)) },
         12..=18 => Command::CreateEndpoint(endpoint(state, dice)),
         19..=21 if c % 2 == 0 => of_tunnels(state, dice, node),
