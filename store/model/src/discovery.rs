@@ -37,7 +37,7 @@ pub struct LabelPrefixes {
 message!(LabelPrefixes = v1::LabelPrefixes { prefixes });
 
 /// Parses lists of prefixes such as `traefik.,caddy`. Returns the prefixes sorted and in lower case, and none for
-/// `off`.
+/// `off` or for no list.
 ///
 /// # Errors
 ///
@@ -46,6 +46,11 @@ pub fn parse_prefixes(texts: &[String]) -> Result<Vec<String>, Rejection> {
     let words = texts.iter().flat_map(|text| text.split(|letter: char| letter == ',' || letter.is_whitespace()));
     let prefixes: BTreeSet<String> = words.filter(|word| !word.is_empty()).map(str::to_ascii_lowercase).collect();
 
+    // A script with an unset variable must not end the discovery.
+    if prefixes.is_empty() && !texts.is_empty() {
+        let hint = "name the beginnings of the labels to share, such as traefik., or use off";
+        return Err(Rejection::new(Reason::InvalidLabel, "the list of label prefixes is empty", hint));
+    }
     if prefixes.len() == 1 && prefixes.iter().all(|word| is_off(word)) {
         return Ok(Vec::new());
     }

@@ -22,7 +22,7 @@ fn prefixes_are_read_as_people_type_them() {
         (&["Traefik., caddy,", "traefik."], &["caddy", "traefik."]),
         (&["homepage.\nprometheus.io/"], &["homepage.", "prometheus.io/"]),
         (&["Off"], &[]),
-        (&[""], &[]),
+        (&[], &[]),
     ] {
         assert_eq!(parse_prefixes(&texts(typed)).unwrap(), expected, "{typed:?}");
     }
@@ -32,6 +32,7 @@ fn prefixes_are_read_as_people_type_them() {
 fn a_text_that_is_no_prefix_shares_nothing() {
     let (mut world, network) = World::with_network();
 
+    world.refused(set(&network, &[" ,"]), Reason::InvalidLabel, &["empty", "off"]);
     world.refused(set(&network, &["true"]), Reason::InvalidLabel, &["secrets", "traefik."]);
     world.refused(set(&network, &["traefik.*"]), Reason::InvalidLabel, &["wildcard"]);
     world.refused(set(&network, &["traefik.,off"]), Reason::InvalidLabel, &["alone"]);
