@@ -70,6 +70,8 @@ impl Call {
         }
 
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        // A client whose base address ends with a slash sends two.
+        let path = path.strip_prefix('/').filter(|rest| rest.starts_with('/')).unwrap_or(path);
         let path = percent_decode_str(without_version(path)).decode_utf8_lossy();
         let parameters = Parameters::parse(query);
 

@@ -198,7 +198,7 @@ fn a_container_of_another_host_has_the_local_id_of_the_network() {
     let app = host.get("/v1.24/containers/app/json").unwrap();
     let network = &app["NetworkSettings"]["Networks"]["net1"];
 
-    assert_eq!(network["NetworkID"], host.get("/networks/net1").unwrap()["Id"]);
+    assert_eq!(network["NetworkID"], host.get("//networks/net1").unwrap()["Id"]);
     assert_eq!((&network["IPAddress"], &network["IPPrefixLen"]), (&json!("10.0.1.14"), &json!(24)));
     assert_eq!(network["GlobalIPv6Address"], "fd00:1::e");
     assert_eq!(app["NetworkSettings"]["Ports"], json!({ "80/tcp": null }));
