@@ -1,7 +1,8 @@
 //! Identifies the caller of a connection, and gives each caller its own limits, so that none can lock another out.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use pontoon_rules::features::discovery::error::ApiError;
@@ -29,9 +30,17 @@ const UNKNOWN_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The callers with open connections.
 pub(super) struct Callers {
     daemon: Arc<Daemon>,
+    sessions: BTreeMap<Caller, Weak<Session>>,
     known: BTreeMap<Caller, Quota>,
     unknown: Quota,
     refused: Arc<Semaphore>,
+}
+
+/// A caller, for as long as one of its connections is open.
+pub(super) struct Session {
+    pub(super) caller: Caller,
+    /// True once the caller has got a view.
+    pub(super) had_view: AtomicBool,
 }
 
 /// The limits of a caller.
@@ -44,7 +53,7 @@ struct Quota {
 
 /// A connection that may make requests.
 pub(super) struct Admitted {
-    pub(super) caller: Caller,
+    pub(super) session: Arc<Session>,
     /// A request for a list holds a permit until its answer is sent.
     pub(super) lists: Arc<Semaphore>,
     /// Time after which the unused connection ends.
@@ -70,6 +79,7 @@ impl Callers {
     pub(super) fn new(daemon: Arc<Daemon>) -> Self {
         Self {
             daemon,
+            sessions: BTreeMap::new(),
             known: BTreeMap::new(),
             unknown: Quota::new(MAX_UNKNOWN_CONNECTIONS, UNKNOWN_IDLE_TIMEOUT),
             refused: Arc::new(Semaphore::new(MAX_REFUSED_CONNECTIONS)),
@@ -97,7 +107,19 @@ impl Callers {
             let message = "too many connections to Pontoon's discovery socket: close some, and try again";
             return Err(ApiError::new(ApiError::TOO_MANY, message));
         };
-        Ok(Admitted { caller, lists, idle_timeout, _place: place })
+        Ok(Admitted { session: self.session(caller), lists, idle_timeout, _place: place })
+    }
+
+    /// Returns the session of a caller's other connections, or a new one.
+    fn session(&mut self, caller: Caller) -> Arc<Session> {
+        self.sessions.retain(|_, session| session.strong_count() > 0);
+        if let Some(session) = self.sessions.get(&caller).and_then(Weak::upgrade) {
+            return session;
+        }
+
+        let session = Arc::new(Session { caller: caller.clone(), had_view: AtomicBool::new(false) });
+        self.sessions.insert(caller, Arc::downgrade(&session));
+        session
     }
 }
 

@@ -131,7 +131,7 @@ impl Connection {
             Call::Version => Ok(self.responder.succeed(request, JSON, &answers::version()).await?),
             Call::Read(read @ Read::Containers(_)) => self.list(request, read).await,
             Call::Read(read) => {
-                let view = self.views.of(&self.admitted.caller).await?.view;
+                let view = self.views.of(&self.admitted.session).await?.view;
                 let body = answers::read(&view, &read, now_ns())?;
                 Ok(self.responder.succeed(request, JSON, &body).await?)
             }
@@ -142,7 +142,7 @@ impl Connection {
     /// Answers with a list of containers. A long list must not delay DNS, so another thread writes it.
     async fn list(&mut self, request: &Request, read: Read) -> Result<(), Failure> {
         let _permit = self.admitted.lists.acquire().await.expect("nobody closes the semaphore");
-        let view = self.views.of(&self.admitted.caller).await?.view;
+        let view = self.views.of(&self.admitted.session).await?.view;
         self.listed = Some(view.clone());
 
         let body = spawn_blocking(move || answers::read(&view, &read, now_ns())).await.map_err(io::Error::from)??;
@@ -151,7 +151,7 @@ impl Connection {
 
     /// Sends events until the client goes, or until the time that it has asked for.
     async fn stream_events(&mut self, request: &Request, query: &EventQuery) -> Result<(), Failure> {
-        let first = self.views.of(&self.admitted.caller).await?.view;
+        let first = self.views.of(&self.admitted.session).await?.view;
         let opening = query.opening(&first)?;
         let mut sent = self.listed.take().unwrap_or(first);
 
@@ -166,7 +166,7 @@ impl Connection {
         loop {
             let next_change = self.views.next_change();
             // A stream has no form for an error. The tool connects again, and then gets the reason.
-            let Ok(served) = self.views.of(&self.admitted.caller).await else { break };
+            let Ok(served) = self.views.of(&self.admitted.session).await else { break };
 
             if !Arc::ptr_eq(&sent, &served.view) {
                 client.send_lines(request, &query.changes(&sent, &served.view, now_ns())).await?;

@@ -17,6 +17,7 @@ use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::NodeState;
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::callers::Session;
 use crate::daemon::Daemon;
 use crate::member::monitors::hosts;
 use crate::member::{Member, READ_DEADLINE};
@@ -69,9 +70,23 @@ impl Views {
         Self { daemon, cache: Mutex::default() }
     }
 
-    /// Returns the view of a caller. Waits a moment for a daemon that is not ready: Prometheus would try again only after
-    /// a minute.
-    pub(super) async fn of(&self, caller: &Caller) -> Result<Served, ApiError> {
+    /// Returns the view of a caller.
+    pub(super) async fn of(&self, session: &Session) -> Result<Served, ApiError> {
+        match self.when_ready(&session.caller).await {
+            Ok(served) => {
+                session.had_view.store(true, Ordering::Relaxed);
+                Ok(served)
+            }
+            // The caller has lost its last network with discovery. After an error, a proxy would keep all its routes.
+            Err(error) if error.status == ApiError::FORBIDDEN && session.had_view.load(Ordering::Relaxed) => {
+                Ok(Served { view: Arc::default(), renewal: None })
+            }
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Waits a moment for a daemon that is not ready: Prometheus would try again only after a minute.
+    async fn when_ready(&self, caller: &Caller) -> Result<Served, ApiError> {
         let end = Instant::now() + READY_TIMEOUT;
         loop {
             match self.now(caller) {

@@ -264,7 +264,13 @@ fn doctor_finds_a_dead_mount(cluster: &mut Cluster, proxy: &Caller) -> Result<()
 }
 
 fn off_ends_the_sharing(cluster: &Cluster, proxy: &Caller, neighbour: &Caller) -> Result<()> {
+    let mut events = proxy.events("/events")?;
     wait_for("the change", SOON, || cluster.cli(0).run("network set front --discover off"))?;
+
+    // A proxy keeps its routes after an error, so a caller that is still connected gets the end of each container.
+    events.until("destroy", "proxy")?;
+    proxy.sees(&[])?;
+    drop(events);
 
     wait_for("the refusal", SOON, || proxy.is_refused("GET /containers/json", 403, &["no network with discovery"]))?;
     for host in [0, 1] {

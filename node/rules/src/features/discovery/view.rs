@@ -79,9 +79,9 @@ impl View {
         }
     }
 
-    /// Returns whether containers in this view can have a label.
+    /// Returns whether a filter for a label makes sense. In the empty view, each filter rightly finds nothing.
     pub(super) fn can_have_label(&self, key: &str) -> bool {
-        key == NODE_LABEL || is_shared(key, &self.prefixes)
+        self.networks.is_empty() || key == NODE_LABEL || is_shared(key, &self.prefixes)
     }
 }
 
@@ -175,6 +175,7 @@ impl<'a> Builder<'a> {
             exposed: container.exposed.clone(),
             published: container.published.clone(),
             attachments,
+            ..Description::default()
         };
         Some((description, prefixes))
     }
