@@ -2,6 +2,7 @@
 //! read.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use jiff::Timestamp;
 use pontoon_rules::containers::inventory::{Attachment, Binding, Description};
@@ -15,6 +16,8 @@ use super::listed::parse_port;
 use super::ports::exposed;
 use super::wire::none_is_empty;
 
+/// Stop timeout of a container that has none of its own, in seconds.
+const DEFAULT_STOP_TIMEOUT: i64 = 10;
 /// Networks on which a container has no aliases.
 const BUILT_IN_NETWORKS: [&str; 3] = ["bridge", "host", "none"];
 
@@ -58,6 +61,8 @@ struct HealthState {
 #[serde(rename_all = "PascalCase", default)]
 struct Config {
     hostname: String,
+    /// In seconds. Negative: no limit.
+    stop_timeout: Option<i64>,
     image: String,
     #[serde(deserialize_with = "none_is_empty")]
     labels: Labels,
@@ -116,12 +121,14 @@ impl From<Described> for Description {
             (name, attachment)
         });
         let attachments = attachments.collect();
+        let stop_seconds = u32::try_from(config.stop_timeout.unwrap_or(DEFAULT_STOP_TIMEOUT)).unwrap_or(u32::MAX);
 
         Self {
             listed,
             network_mode: host_config.network_mode,
             exposed: config.exposed_ports.into_keys().collect(),
             published: published.collect(),
+            stop_timeout: Duration::from_secs(stop_seconds.into()),
             attachments,
         }
     }

@@ -13,7 +13,7 @@ use pontoon_rules::containers::inventory::{Description, Inventory, NetworkDescri
 use pontoon_rules::containers::seen::{Observation, SeenContainer, SeenNetwork};
 use pontoon_store::model::discovery::ListedContainer;
 use tokio::sync::watch;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::debug;
 
 use super::context::EngineSync;
@@ -26,6 +26,9 @@ const MAX_INSPECTIONS: usize = 8;
 const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a failed inspection is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// Time beyond its stop timeout after which a container counts as a survivor of its stop signal. `docker kill` sends the
+/// same event as `docker stop`, and no SIGKILL follows. The margin is for `docker stop --timeout`, which no event shows.
+const STOP_MARGIN: Duration = Duration::from_secs(30);
 
 /// Keeps the inventory of one engine, for the time of one connection.
 #[derive(Debug)]
@@ -48,8 +51,8 @@ struct Inspections {
     running: BTreeSet<String>,
     /// Containers whose first inspection has not ended, successfully or not.
     untried: BTreeSet<String>,
-    /// The engine's ids of the endpoints whose container has got its stop signal.
-    signalled: BTreeSet<String>,
+    /// Time of the stop signal, by the engine's id of each endpoint whose container has got one.
+    signalled: BTreeMap<String, Instant>,
 }
 
 impl InventoryKeeper {
@@ -112,15 +115,18 @@ impl InventoryKeeper {
             for container in inspections.begin(&observed, &touched) {
                 answers.push(inspect(engine, container));
             }
-            inspections.note_signals(&observed);
+            let now = Instant::now();
+            inspections.note_signals(&observed, now);
 
             // A part of the containers would look like the end of the others.
             if inspections.untried.is_empty() {
-                publish(sync, inspections.inventory(&networks));
+                publish(sync, inspections.inventory(&networks, now));
             }
 
+            let survival = inspections.next_survival(now);
             tokio::select! {
                 () = changed(&mut scans) => {}
+                () = sleep_until(survival.unwrap_or(now)), if survival.is_some() => {}
                 Some((id, found)) = answers.next() => inspections.end(id, found),
             }
         }
@@ -162,20 +168,33 @@ impl Inspections {
 
     /// Records the stop signals in a scan, because no inspection shows them. A scan loses an endpoint before the
     /// description does, and the container must not seem to run again in between.
-    fn note_signals(&mut self, observed: &Observation) {
+    fn note_signals(&mut self, observed: &Observation, now: Instant) {
         let attachments = self.described.values().flat_map(|container| container.attachments.values());
         let described: BTreeSet<&String> = attachments.map(|attachment| &attachment.endpoint_id).collect();
-        self.signalled.retain(|endpoint| described.contains(endpoint));
+        self.signalled.retain(|endpoint, _| described.contains(endpoint));
 
-        let stopping = observed.inspected.iter().filter(|(_, facts)| facts.stopping);
-        self.signalled.extend(stopping.map(|(endpoint, _)| endpoint.clone()));
+        for (endpoint, _) in observed.inspected.iter().filter(|(_, facts)| facts.stopping) {
+            self.signalled.entry(endpoint.clone()).or_insert(now);
+        }
     }
 
-    fn inventory(&self, networks: &BTreeMap<String, NetworkDescription>) -> Inventory {
+    /// Returns the time until which a container counts as stopping; `None` without a stop signal.
+    fn stopping_until(&self, container: &Description) -> Option<Instant> {
+        let signal =
+            container.attachments.values().find_map(|attachment| self.signalled.get(&attachment.endpoint_id))?;
+        Some(*signal + container.stop_timeout + STOP_MARGIN)
+    }
+
+    /// Returns the next time at which a container has survived its stop signal.
+    fn next_survival(&self, now: Instant) -> Option<Instant> {
+        self.described.values().filter_map(|container| self.stopping_until(container)).filter(|end| *end > now).min()
+    }
+
+    fn inventory(&self, networks: &BTreeMap<String, NetworkDescription>, now: Instant) -> Inventory {
         let mut containers = self.described.clone();
 
         for container in containers.values_mut().filter(|container| container.listed.is_up()) {
-            if container.attachments.values().any(|attachment| self.signalled.contains(&attachment.endpoint_id)) {
+            if self.stopping_until(container).is_some_and(|end| end > now) {
                 ListedContainer::STOPPING.clone_into(&mut Arc::make_mut(container).listed.status);
             }
         }
@@ -210,5 +229,61 @@ async fn until_discovery_is(sync: &EngineSync, is_on: bool) {
     let mut changes = sync.member.changes();
     while sync.member.store().state().has_discovery() != is_on {
         changed(&mut changes).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use pontoon_rules::containers::inventory::Attachment;
+    use pontoon_rules::containers::seen::Inspected;
+
+    use super::*;
+
+    /// Returns a scan with the container `web`, and the inspections after that scan.
+    fn inspected() -> (Observation, Inspections) {
+        let mut observed = Observation::default();
+        observed.seen.containers.push(SeenContainer { id: "web".into(), ..SeenContainer::default() });
+
+        let attachment = Attachment { endpoint_id: "endpoint".into(), ..Attachment::default() };
+        let description = Description {
+            listed: ListedContainer { id: "web".into(), status: "running".into(), ..ListedContainer::default() },
+            stop_timeout: Duration::from_secs(60),
+            attachments: [("app".into(), attachment)].into(),
+            ..Description::default()
+        };
+
+        let mut inspections = Inspections::default();
+        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), ["web"]);
+        inspections.end("web".into(), Some(description));
+        (observed, inspections)
+    }
+
+    #[test]
+    fn a_container_that_survives_its_stop_signal_runs_again() {
+        let (mut observed, mut inspections) = inspected();
+        observed.inspected.insert("endpoint".into(), Inspected { stopping: true, ..Inspected::default() });
+        let signal = Instant::now();
+
+        let mut status_after = |seconds| {
+            let now = signal + Duration::from_secs(seconds);
+            inspections.note_signals(&observed, now);
+            inspections.inventory(&BTreeMap::new(), now).containers["web"].listed.status.clone()
+        };
+        assert_eq!([0, 89, 90].map(&mut status_after), ["stopping", "stopping", "running"]);
+        assert_eq!(inspections.next_survival(signal), Some(signal + Duration::from_secs(90)));
+    }
+
+    #[test]
+    fn a_container_is_inspected_again_after_an_event_or_a_failure_and_keeps_its_description() {
+        let (observed, mut inspections) = inspected();
+        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), [""; 0]);
+        assert_eq!(inspections.begin(&observed, &["web".into()].into()), ["web"]);
+
+        inspections.end("web".into(), None);
+        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), ["web"]);
+        assert!(inspections.described.contains_key("web"));
+
+        inspections.begin(&Observation::default(), &BTreeSet::new());
+        assert!(inspections.described.is_empty());
     }
 }

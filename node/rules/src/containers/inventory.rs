@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use pontoon_model::discovery::ListedContainer;
 use pontoon_model::object::Labels;
@@ -30,6 +31,8 @@ pub struct Description {
     pub exposed: BTreeSet<String>,
     /// Published ports, by the port of the container.
     pub published: BTreeMap<String, Vec<Binding>>,
+    /// Time that the engine gives the container after its stop signal. Only the container's host knows it.
+    pub stop_timeout: Duration,
     /// Connections to networks, by the name of the network.
     pub attachments: BTreeMap<String, Attachment>,
 }
