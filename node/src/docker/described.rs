@@ -86,9 +86,10 @@ struct NetworkSettings {
     networks: BTreeMap<String, Option<Attachment>>,
 }
 
-impl From<Described> for Description {
-    fn from(found: Described) -> Self {
-        let Described { id, name, created, image, state, config, host_config, network_settings } = found;
+impl Described {
+    /// Converts the inspection. `lacks_implicit_aliases`: the engine has answered in version 1.45 of the API, or later.
+    pub(super) fn into_description(self, lacks_implicit_aliases: bool) -> Description {
+        let Self { id, name, created, image, state, config, host_config, network_settings } = self;
 
         let health = match &*state.health.status {
             "healthy" => Some(Health::Healthy),
@@ -115,7 +116,7 @@ impl From<Described> for Description {
         let published = network_settings.ports.into_iter().filter_map(|(port, bindings)| Some((port, bindings?)));
         let attachments = network_settings.networks.into_iter().map(|(name, found)| {
             let mut attachment = found.unwrap_or_default();
-            if !BUILT_IN_NETWORKS.contains(&&*name) {
+            if lacks_implicit_aliases && !BUILT_IN_NETWORKS.contains(&&*name) {
                 attachment.add_implicit_aliases(&listed.id, Some(&config.hostname));
             }
             (name, attachment)
@@ -123,7 +124,7 @@ impl From<Described> for Description {
         let attachments = attachments.collect();
         let stop_seconds = u32::try_from(config.stop_timeout.unwrap_or(DEFAULT_STOP_TIMEOUT)).unwrap_or(u32::MAX);
 
-        Self {
+        Description {
             listed,
             network_mode: host_config.network_mode,
             exposed: config.exposed_ports.into_keys().collect(),

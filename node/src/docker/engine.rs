@@ -36,6 +36,8 @@ const MAX_IMAGES: usize = 512;
 const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/14", "172.24.0.0/13", "192.168.0.0/16"];
 /// Minor version of the API of Docker 25, whose internal bridges have no gateway.
 const API_INTERNAL_WITHOUT_GATEWAY: u32 = 44;
+/// Minor version of the API of Docker 26, whose aliases lack the short id and the host name.
+const API_ONLY_GIVEN_ALIASES: u32 = 45;
 /// Minor version of the API of Docker 28, whose networks need no IPv4 subnet.
 const API_OPTIONAL_IPV4: u32 = 48;
 /// Minor version of the API of Docker 28.1, which names its firewall backend.
@@ -372,7 +374,8 @@ impl Engine {
     /// Inspects a container for discovery.
     pub(super) async fn describe(&self, container: &str) -> Result<Description, EngineError> {
         let found = self.api.get::<Described>(&format!("/containers/{}/json", encoded(container))).await;
-        found.map(Description::from).map_err(failed(format!("inspect {container}")))
+        let found = found.map_err(failed(format!("inspect {container}")))?;
+        Ok(found.into_description(self.has_api(API_ONLY_GIVEN_ALIASES)))
     }
 
     /// Lists the networks for discovery, by id.
