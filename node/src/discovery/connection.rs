@@ -14,11 +14,9 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use super::callers::{Admitted, Refused};
-use super::http::{Client, JSON, Request};
+use super::http::{Client, JSON, OK, Request};
 use super::views::Views;
 use crate::daemon::counts::DiscoveryCounts;
-
-const OK: u16 = 200;
 
 /// Least time between two rounds of a stream of events. One deployment changes the sources many times.
 const EVENT_PAUSE: Duration = Duration::from_millis(10);

@@ -4,7 +4,6 @@
 use std::io::{self, ErrorKind};
 use std::time::Duration;
 
-use axum::http::StatusCode;
 use pontoon_rules::features::discovery::answers::API_VERSION;
 use pontoon_rules::features::discovery::error::ApiError;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, copy, sink};
@@ -23,6 +22,8 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 /// that failure instead of the answer.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// Status of a successful answer.
+pub(super) const OK: u16 = 200;
 /// Content type of all answers except that to a ping.
 pub(super) const JSON: &str = "application/json";
 
@@ -97,7 +98,7 @@ impl Client {
     /// Begins an answer without an end. Clients that keep connections alive expect chunks.
     pub(super) async fn begin_stream(&mut self, request: &Request) -> io::Result<()> {
         let framing = if request.keeps_alive { "Transfer-Encoding: chunked\r\n" } else { "" };
-        self.send(&head(StatusCode::OK.as_u16(), JSON, framing, false)).await
+        self.send(&head(OK, JSON, framing, false)).await
     }
 
     /// Sends some lines of such an answer. Some clients take each chunk for one line.
@@ -141,7 +142,16 @@ impl Client {
 
 /// Returns the head of a response. `framing`: the header that tells the end of the body.
 fn head(status: u16, kind: &str, framing: &str, keeps_alive: bool) -> Vec<u8> {
-    let reason = StatusCode::from_u16(status).ok().and_then(|code| code.canonical_reason()).unwrap_or_default();
+    let reason = match status {
+        OK => "OK",
+        ApiError::FORBIDDEN => "Forbidden",
+        ApiError::NOT_FOUND => "Not Found",
+        ApiError::TIMEOUT => "Request Timeout",
+        ApiError::TOO_MANY => "Too Many Requests",
+        ApiError::TOO_LARGE => "Request Header Fields Too Large",
+        ApiError::NOT_READY => "Service Unavailable",
+        _ => "Bad Request",
+    };
     let connection = if keeps_alive { "" } else { "Connection: close\r\n" };
 
     let text = format!(

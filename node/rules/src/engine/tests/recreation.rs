@@ -75,7 +75,7 @@ fn a_creation_begins_an_encryption_or_fails_and_ends_none() {
 }
 
 fn prefixes(text: &str) -> Vec<String> {
-    parse_prefixes(&[text.to_owned()]).unwrap()
+    if text.is_empty() { Vec::new() } else { parse_prefixes(&[text.to_owned()]).unwrap() }
 }
 
 /// Returns the settings of a creation with this value of the option `discover`.

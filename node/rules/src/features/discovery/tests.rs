@@ -254,7 +254,8 @@ fn a_container_that_cannot_serve_dies_at_once_and_starts_again() {
         created: Default::default(),
     };
 
-    let causes: [(&str, &dyn Fn(&mut Host)); 4] = [
+    type Cause<'a> = &'a dyn Fn(&mut Host);
+    let causes: [(&str, Cause<'_>); 4] = [
         ("stopping", &|host| host.listing(app).status = ListedContainer::STOPPING.into()),
         ("drained", &|host| drop(host.state.services.insert((PROXY, drain.id), drain.clone()))),
         ("host down", &|host| host.dead = [REMOTE].into()),
