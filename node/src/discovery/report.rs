@@ -70,7 +70,8 @@ impl Periodic for ListingWriter {
     async fn wake(&mut self) {
         let has_inventory = self.inventory.borrow().is_some();
         tokio::select! {
-            () = changed(&mut self.inventory) => {}
+            // The sender lives as long as the daemon.
+            _ = self.inventory.changed() => {}
             () = changed(&mut self.changes), if has_inventory => {}
         }
     }

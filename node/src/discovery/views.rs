@@ -21,7 +21,6 @@ use super::callers::Session;
 use crate::daemon::Daemon;
 use crate::member::monitors::hosts;
 use crate::member::{Member, READ_DEADLINE};
-use crate::periodic::changed;
 
 /// Maximum time for which a request waits until the daemon is ready.
 const READY_TIMEOUT: Duration = Duration::from_secs(5);
@@ -140,7 +139,7 @@ impl Views {
         let mut inventory = self.daemon.engine.inventory.subscribe();
         let of_member = self.daemon.try_member().map(|member| {
             let mut state = member.changes();
-            state.mark_unchanged();
+            state.borrow_and_update();
             (state, member.local_endpoints.services.reach.subscribe())
         });
 
@@ -150,7 +149,7 @@ impl Views {
             tokio::select! {
                 _ = state.changed() => {}
                 _ = reach.changed() => {}
-                () = changed(&mut inventory) => {}
+                _ = inventory.changed() => {}
             }
         }
     }

@@ -125,7 +125,7 @@ impl InventoryKeeper {
 
             let survival = inspections.next_survival(now);
             tokio::select! {
-                () = changed(&mut scans) => {}
+                _ = scans.changed() => {}
                 () = sleep_until(survival.unwrap_or(now)), if survival.is_some() => {}
                 Some((id, found)) = answers.next() => inspections.end(id, found),
             }
