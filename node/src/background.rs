@@ -12,6 +12,7 @@ use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
+use pontoon_store::rt::watch;
 use pontoon_store::tasks::Task;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -27,8 +28,9 @@ use crate::member::containers::{announcer, sharing};
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::switching::Switching;
+use crate::member::monitors::tunnel_name::TunnelName;
 use crate::member::monitors::tunnels::TunnelTests;
-use crate::member::monitors::{clock, drops, holders, hosts, lost, path_mtu, probe, report};
+use crate::member::monitors::{clock, drops, holders, hosts, lost, nat, path_mtu, probe, report};
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
@@ -116,19 +118,15 @@ pub(crate) fn start(
         reconcile_loop.run(stop_loop).await
     });
 
-    let mut others = spawn_for_host(daemon, &member, tunnel_keys, stop);
+    let mut others = spawn_for_host(daemon, &member, stop);
+    others.extend(spawn_for_tunnels(daemon, &member, tunnel_keys));
     others.extend(spawn_for_containers(daemon, &member));
     member.set_background(Background { reconcile, others });
     Ok(member)
 }
 
 /// Starts the tasks that watch the kernel, test the network and report to the cluster.
-fn spawn_for_host(
-    daemon: &Daemon,
-    member: &Arc<Member>,
-    tunnel_keys: TunnelFolder,
-    stop: CancellationToken,
-) -> Vec<JoinHandle<()>> {
+fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken) -> Vec<JoinHandle<()>> {
     let names = daemon.config.names();
     let tasks = &daemon.tasks;
 
@@ -144,8 +142,6 @@ fn spawn_for_host(
     let collector = attach::Collector { member: member.clone(), passes: member.reconciler.status() };
     let comparisons =
         clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
-    let switching = Switching::new(member.clone(), names.clone(), daemon.config.tunnel, tunnel_keys);
-    let tunnels = TunnelTests { member: member.clone(), names: names.clone(), woken: None };
     let reconciler = member.reconciler.clone();
 
     vec![
@@ -159,8 +155,7 @@ fn spawn_for_host(
         spawn_periodic(member, tasks.task("collect"), collector),
         spawn_periodic(member, tasks.task("clock"), comparisons),
         spawn_periodic(member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), names.clone())),
-        spawn_periodic(member, tasks.task("encryption"), switching),
-        spawn_periodic(member, tasks.task("tunnels"), tunnels),
+        tokio::spawn(nat::run(member.clone(), daemon.slot.clone())),
         tokio::spawn(probe::run(member.clone(), names.clone(), tasks.task("probe"))),
         tokio::spawn(drops::run(member.clone(), names.clone())),
         tokio::spawn(hosts::run(member.clone(), daemon.slot.clone())),
@@ -168,6 +163,29 @@ fn spawn_for_host(
         tokio::spawn(events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS))),
         tokio::spawn(services::run(member.clone(), daemon.names.clone(), names, tasks.task("services"))),
     ]
+}
+
+/// Starts the tasks for the keys, the address and the paths of the tunnels.
+fn spawn_for_tunnels(daemon: &Daemon, member: &Arc<Member>, keys: TunnelFolder) -> Vec<JoinHandle<()>> {
+    let names = daemon.config.names();
+    let tasks = &daemon.tasks;
+    let mut spawned = Vec::new();
+
+    let mut switching = Switching::new(member.clone(), names.clone(), daemon.config.tunnel, keys);
+    if let Some(name) = daemon.config.tunnel_name.clone() {
+        let (address, resolved) = watch::channel(None);
+        switching.named = Some(resolved);
+
+        let lookups = TunnelName { member: member.clone(), name, address };
+        spawned.push(spawn_periodic(member, tasks.task("tunnel-name"), lookups));
+    }
+
+    let tunnels = TunnelTests { member: member.clone(), names, woken: None };
+    spawned.extend([
+        spawn_periodic(member, tasks.task("encryption"), switching),
+        spawn_periodic(member, tasks.task("tunnels"), tunnels),
+    ]);
+    spawned
 }
 
 /// Starts the tasks for the view and for the container engine.

@@ -133,9 +133,15 @@ pub struct Options {
     #[serde(default, deserialize_with = "from_file")]
     pub tunnel_port: Option<u16>,
 
-    /// Public address at which the other nodes reach these two ports [default: the data address]
-    #[arg(long, env = "PONTOON_TUNNEL_ADDR", value_name = "ADDR", value_parser = IpAddr::from_text)]
-    #[serde(default, deserialize_with = "from_file")]
+    /// Public address or DNS name at which the other nodes reach these two ports [default: the data address]
+    #[arg(id = "tunnel_addr", long = "tunnel-addr", env = "PONTOON_TUNNEL_ADDR", value_name = "ADDR")]
+    #[arg(value_parser = TunnelHost::from_text)]
+    #[serde(rename = "tunnel_addr", default, deserialize_with = "from_file")]
+    pub tunnel_host: Option<TunnelHost>,
+
+    /// Replaces `tunnel_host`, for programs that set the options themselves.
+    #[arg(skip)]
+    #[serde(skip)]
     pub tunnel_addr: Option<IpAddr>,
 
     /// Network namespace of the overlay bridges [default: pontoon]
@@ -205,6 +211,15 @@ pub enum Switch {
     Off,
 }
 
+/// Value of `--tunnel-addr`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum TunnelHost {
+    /// A fixed address.
+    Address(IpAddr),
+    /// A DNS name whose address may change.
+    Name(String),
+}
+
 /// Format of the log lines.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, ValueEnum, Deserialize)]
 #[serde(rename_all = "lowercase")]
@@ -229,6 +244,8 @@ pub struct Config {
     pub vxlan_port: u16,
     /// Ports and public address of the tunnels.
     pub tunnel: TunnelOptions,
+    /// DNS name that has the public address of the tunnels.
+    pub tunnel_name: Option<String>,
     /// Network namespace of the overlay bridges.
     pub netns: String,
     /// Name of the gateway bridge.
@@ -308,7 +325,7 @@ impl fmt::Display for Config {
             ("listen", Some(self.listen.to_string())),
             ("vxlan_port", Some(self.vxlan_port.to_string())),
             ("tunnel_port", Some(self.tunnel.port.to_string())),
-            ("tunnel_addr", self.tunnel.public_addr.map(|address| address.to_string())),
+            ("tunnel_addr", self.tunnel.public_addr.map(|address| address.to_string()).or(self.tunnel_name.clone())),
             ("netns", Some(self.netns.clone())),
             ("gateway_bridge", Some(self.gateway_bridge.clone())),
             ("egress_subnet", self.egress_subnet.map(|subnet| subnet.to_string())),
@@ -388,6 +405,13 @@ fn read_file(path: &Path) -> Result<Options, ConfigError> {
 
 /// Combines the flags and variables in `given` with the file and the defaults, and checks the result.
 fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
+    let tunnel_host = given.tunnel_addr.map(TunnelHost::Address).or(given.tunnel_host).or(file.tunnel_host);
+    let (public_addr, tunnel_name) = match tunnel_host {
+        Some(TunnelHost::Address(address)) => (Some(address), None),
+        Some(TunnelHost::Name(name)) => (None, Some(name)),
+        None => (None, None),
+    };
+
     let config = Config {
         data_dir: given.data_dir.or(file.data_dir).map_or_else(|| "/var/lib/pontoon".into(), value::path),
         socket: socket_path(given.socket.or(file.socket), "/run/pontoon/pontoon.sock"),
@@ -395,8 +419,9 @@ fn resolve(given: Options, file: Options) -> Result<Config, ConfigError> {
         vxlan_port: given.vxlan_port.or(file.vxlan_port).unwrap_or(DEFAULT_VXLAN_PORT),
         tunnel: TunnelOptions {
             port: given.tunnel_port.or(file.tunnel_port).unwrap_or(DEFAULT_TUNNEL_PORT),
-            public_addr: given.tunnel_addr.or(file.tunnel_addr),
+            public_addr,
         },
+        tunnel_name,
         netns: given.netns.or(file.netns).unwrap_or_else(|| "pontoon".into()),
         gateway_bridge: given.gateway_bridge.or(file.gateway_bridge).unwrap_or_else(|| "pontoon_gw".into()),
         egress_subnet: given.egress_subnet.or(file.egress_subnet),

@@ -1,7 +1,9 @@
 //! Facts about this host that need no netlink.
 
+use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use std::path::Path;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
@@ -9,9 +11,24 @@ use nix::net::if_::InterfaceFlags;
 use nix::unistd::gethostname;
 use pontoon_rules::diagnosis::doctor::HostAddress;
 use pontoon_store::model::rejection::Reason;
+use tokio::net::lookup_host;
+use tokio::time::timeout;
 
 use crate::config::value::ip;
 use crate::error::{DaemonError, ErrorKind};
+
+/// Maximum time for a DNS lookup. The C library waits 5 s before it asks the second name server.
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(7);
+
+/// Returns the addresses of a DNS name, with IPv4 first. The order does not depend on the name server.
+pub(crate) async fn resolve(name: &str) -> io::Result<Vec<IpAddr>> {
+    let found = timeout(LOOKUP_TIMEOUT, lookup_host((name, 0))).await??;
+    // Filtering name servers answer with 0.0.0.0, and so do services for dynamic DNS while a host is offline.
+    let mut addresses: Vec<IpAddr> = found.map(|address| address.ip()).filter(|ip| !ip.is_unspecified()).collect();
+    addresses.sort();
+
+    if addresses.is_empty() { Err(io::Error::other("the name has no address")) } else { Ok(addresses) }
+}
 
 /// Returns the host name up to the first dot.
 pub fn name() -> Result<String, DaemonError> {

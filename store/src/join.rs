@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::hash::{BuildHasher, RandomState};
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::LazyLock;
 use std::time::Duration;
 
@@ -226,6 +226,8 @@ pub struct JoinClient {
     address: SocketAddr,
     /// Identity of the node.
     pub host: DaemonIdentity,
+    /// Source address of this connection, as the node sees the address. `None`: the node has an earlier version.
+    pub seen_as: Option<IpAddr>,
 }
 
 /// Reason not to use an address.
@@ -288,9 +290,10 @@ impl JoinClient {
             let answer =
                 timeout_at(end, client.hello(v1::HelloRequest {})).await.map_err(|_| late(address, deadline))?;
             let response = answer.map_err(|status| failed(address, &status))?.into_inner();
+            let seen_as = response.caller_address.parse().ok();
             let host = identified_as(address, response, certified.key)?;
             match certified.check_time(wall_clock()) {
-                Ok(()) => Ok(Self { client, address, host }),
+                Ok(()) => Ok(Self { client, address, host, seen_as }),
                 Err(problem) => {
                     let (ours, theirs) = (wall_clock().to_string(), host.time.to_string());
                     Err(AdmitError::Certificate { address, problem, ours, theirs })

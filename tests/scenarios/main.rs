@@ -35,6 +35,7 @@ mod leader_kill;
 mod members;
 mod metrics;
 mod multicast;
+mod nat;
 mod observers;
 mod packages;
 mod page;

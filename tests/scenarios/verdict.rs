@@ -26,7 +26,7 @@ fn hosts(hosts: usize) -> Options {
 }
 
 /// Returns the output of a command for people.
-fn text(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
+pub(crate) fn text(cluster: &Cluster, host: usize, line: &str) -> Result<String> {
     let socket = format!("unix://{}", cluster.file(&format!("h{}/pontoon.sock", host + 1)).display());
     let mut command = Command::new(program("pontoon")?);
     let output = command.env_remove("PONTOON_CONTEXT").args(["--host", &socket]).args(line.split(' ')).output()?;

@@ -52,7 +52,7 @@ pub(crate) struct InitArgs {
 pub(crate) struct JoinArgs {
     /// Token from pontoon init or pontoon token create; - reads the token from standard input
     pub(crate) token: JoinWith,
-    /// Addresses of nodes in the cluster, tried in order before the addresses in the token
+    /// Addresses or DNS names of nodes in the cluster, tried in order before the addresses in the token
     #[arg(value_delimiter = ',', value_name = "ADDR", value_parser = not_empty)]
     pub(crate) peers: Vec<String>,
     /// Name or id of the node to restore after this host has lost its data folder; the node must be down
@@ -72,6 +72,7 @@ pub(crate) struct JoinArgs {
     #[arg(long)]
     pub(crate) voter_only: bool,
     /// Join although the other nodes cannot connect to this host; the node never votes, and needs encrypted networks
+    /// [default: if NAT hides this host]
     #[arg(long, conflicts_with = "voter_only")]
     pub(crate) behind_nat: bool,
 }

@@ -25,6 +25,7 @@ pub(super) async fn attach(args: &AttachArgs, session: &Session, output: &Output
     };
     let waiting = format!("attaching to network {}", args.network);
     let answer = session.call(Kind::WORK, &waiting, session.endpoints().attach(request)).await?;
+    output.warnings(&answer.warnings);
     output.message(&answer, || render::endpoint::attached(&answer))
 }
 

@@ -25,7 +25,12 @@ pub(crate) fn init(answer: &InitResponse, uses: u32) -> String {
 /// Formats the joined cluster.
 pub(crate) fn join(answer: &JoinResponse) -> String {
     let node = answer.node.clone().unwrap_or_default();
-    format!("Node {} (id {}) is in cluster {}.\n", node.name, node.id, answer.cluster_id)
+    let mut text = format!("Node {} (id {}) is in cluster {}.\n", node.name, node.id, answer.cluster_id);
+
+    if node.behind_nat {
+        text += "This host is behind NAT: it never votes, and reaches other sites on encrypted networks.\n";
+    }
+    text
 }
 
 /// Formats the settings that a request has changed.

@@ -313,7 +313,11 @@ old    host9   2026-03-01T11:58:00Z   2026-03-01T11:59:00Z
 
 #[test]
 fn attach_and_detach() {
-    let answer = AttachResponse { endpoint: Some(endpoint(1)), egress_addresses: vec!["172.18.0.2/16".into()] };
+    let answer = AttachResponse {
+        endpoint: Some(endpoint(1)),
+        egress_addresses: vec!["172.18.0.2/16".into()],
+        warnings: vec![],
+    };
     golden(
         &endpoint::attached(&answer),
         "

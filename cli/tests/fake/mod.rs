@@ -354,7 +354,7 @@ impl NameService for Canned {
 impl EndpointService for Canned {
     async fn attach(&self, request: Request<AttachRequest>) -> Answer<AttachResponse> {
         *self.seen.attach.lock().unwrap() = Some(request.into_inner());
-        Ok(Response::new(AttachResponse { endpoint: Some(endpoint("c1", "n")), egress_addresses: vec![] }))
+        Ok(Response::new(AttachResponse { endpoint: Some(endpoint("c1", "n")), ..AttachResponse::default() }))
     }
 
     async fn detach(&self, request: Request<DetachRequest>) -> Answer<DetachResponse> {

@@ -128,6 +128,20 @@ pub(super) fn warnings(state: &State) -> Vec<String> {
     warning_texts(doctor::encryption(state))
 }
 
+/// Returns the warning about a new plain network that NAT cuts apart.
+pub(super) fn creation_warnings(state: &State, network: &Network) -> Vec<String> {
+    warning_texts(doctor::plain_across_nat(state, network, state.nodes.values()))
+}
+
+/// Returns the warning about a plain network that has containers on a node behind NAT.
+pub(super) fn attach_warnings(state: &State, network: NetworkId) -> Vec<String> {
+    let Some(network) = state.networks.get(&network) else { return Vec::new() };
+    let remote = state.nodes.values().filter(|node| !node.is_direct());
+    let on_network = remote.filter(|node| state.networks_of_node(node.id).contains(&network.id));
+
+    warning_texts(doctor::plain_across_nat(state, network, on_network))
+}
+
 /// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
 pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
     let observed = member.monitors.tunnels.latest();

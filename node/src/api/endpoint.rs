@@ -8,6 +8,7 @@ use pontoon_proto::v1::endpoint_service_server::EndpointService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::model::id::Mac;
+use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
 
@@ -33,7 +34,13 @@ impl EndpointService for Endpoints {
         refuse_overlay(&self.0.config.names(), &attachment.netns)?;
 
         let work = async move { attach::attach_with_labels(&member, attachment, labels, origin.as_ref()).await };
-        let answer = super::run_to_completion(work).await?;
+        let mut answer = super::run_to_completion(work).await?;
+
+        if let Some(endpoint) = answer.endpoint.as_ref().and_then(|view| view.endpoint.as_ref())
+            && let Some(member) = self.0.try_member()
+        {
+            answer.warnings = super::encryption::attach_warnings(&member.store().state(), NetworkId(endpoint.network));
+        }
         Ok(Response::new(answer))
     }
 

@@ -57,11 +57,12 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Returns the addresses of the cluster's nodes. The address of `member` comes first.
+/// Returns the addresses of the cluster's nodes. The address of `member` comes first, but the nodes behind NAT come last:
+/// a new host on their LAN would not notice the NAT.
 fn node_addresses(state: &State, member: &Member) -> impl Iterator<Item = SocketAddr> {
-    let own = state.nodes.get(&member.node()).into_iter();
-    let others = state.nodes.values().filter(|node| node.id != member.node());
-    own.chain(others).map(|node| node.advertise)
+    let mut nodes = Vec::from_iter(state.nodes.values());
+    nodes.sort_by_key(|node| (node.behind_nat, node.id != member.node()));
+    nodes.into_iter().map(|node| node.advertise)
 }
 
 /// Runs a request in its own task, so that a disconnected client cannot interrupt the request halfway.

@@ -70,6 +70,7 @@ impl NetworkService for Networks {
             network = expect_network(member.propose(command, origin.as_ref()).await?)?;
         }
 
+        warnings.extend(super::encryption::creation_warnings(&member.store().state(), &network));
         if let Some(engines) = engines {
             warnings.extend(engines.wait_for(&self.0, &member, &network).await?);
         }

@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer};
 use tracing::level_filters::LevelFilter;
 use tracing_subscriber::EnvFilter;
 
-use super::{LogFormat, Switch};
+use super::{LogFormat, Switch, TunnelHost};
 
 /// Sources of log lines whose names look like a mistyped level. Other sources have `_` or `::` in their names.
 const LOG_TARGETS: [&str; 12] =
@@ -41,9 +41,15 @@ impl FromText for SocketAddr {
     }
 }
 
-impl FromText for IpAddr {
+impl FromText for TunnelHost {
     fn from_text(text: &str) -> Result<Self, String> {
-        address(text).ok_or_else(|| "use an address such as 203.0.113.7, or an interface of this host".to_owned())
+        let name = trimmed(text);
+        match address(text) {
+            Some(address) => Ok(Self::Address(address)),
+            // A word without a dot is more likely a mistyped interface.
+            None if is_dns_name(name) && name.contains('.') => Ok(Self::Name(name.to_owned())),
+            None => Err("use an address such as 203.0.113.7, or an interface of this host, or a full DNS name".into()),
+        }
     }
 }
 
@@ -102,6 +108,16 @@ pub(crate) fn socket_address(text: &str, default_port: u16) -> Option<SocketAddr
         "localhost" => Some(Ipv4Addr::LOCALHOST.into()),
         _ => of_interface(name),
     })
+}
+
+/// Returns whether a text has the form of a DNS name. The C library would read `10.1` as the address 10.0.0.1, so the
+/// last label must begin with a letter.
+pub(crate) fn is_dns_name(text: &str) -> bool {
+    let mut labels = text.strip_suffix('.').unwrap_or(text).rsplit('.').peekable();
+    let is_label =
+        |label: &str| !label.is_empty() && label.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '-' | '_'));
+
+    labels.peek().is_some_and(|last| last.starts_with(|c: char| c.is_ascii_alphabetic())) && labels.all(is_label)
 }
 
 /// Returns the first IPv4 address of an interface, or else its first IPv6 address that is not link-local.

@@ -13,10 +13,10 @@ use crate::error::DaemonError;
 use crate::{host, kernel};
 
 /// Returns the advertise address of a cluster's first node. Without a text, the host must have only one address.
-pub(super) fn first_advertise(daemon: &Daemon, text: &str) -> Result<SocketAddr, DaemonError> {
+pub(super) async fn first_advertise(daemon: &Daemon, text: &str) -> Result<SocketAddr, DaemonError> {
     let listen = daemon.config.listen;
     if !trimmed(text).is_empty() {
-        return parse_address(text, listen.port());
+        return advertise_address(text, listen.port()).await;
     }
     if !listen.ip().is_unspecified() {
         return Ok(listen);
@@ -70,8 +70,53 @@ pub(super) fn data_address(text: &str, advertise: SocketAddr) -> Result<IpAddr, 
     Ok(address)
 }
 
+/// Returns the addresses of other daemons. A DNS name stands for all its addresses.
+pub(super) async fn peer_addresses(texts: &[String]) -> Result<Vec<SocketAddr>, DaemonError> {
+    let mut addresses = Vec::new();
+    for text in texts {
+        match parse_address(text, DEFAULT_PEER_PORT) {
+            Ok(address) => addresses.push(address),
+            Err(error) => addresses.extend(look_up(text, DEFAULT_PEER_PORT, error).await?),
+        }
+    }
+    Ok(addresses)
+}
+
+/// Returns the advertise address for an address, an interface or a DNS name. The cluster stores no name.
+pub(super) async fn advertise_address(text: &str, default_port: u16) -> Result<SocketAddr, DaemonError> {
+    let found = match parse_address(text, default_port) {
+        Ok(address) => return Ok(address),
+        Err(error) => look_up(text, default_port, error).await?,
+    };
+
+    // Debian lists the host's own name with 127.0.1.1.
+    found.into_iter().find(|address| !address.ip().is_loopback()).ok_or_else(|| {
+        let message = format!("the name {text} has only a loopback address on this host");
+        DaemonError::new(Reason::InvalidNodeAddress, message, "correct /etc/hosts, or use the address of this host")
+    })
+}
+
+/// Resolves a DNS name with an optional port. `no_address`: the error of [`parse_address`] for the same text.
+async fn look_up(text: &str, default_port: u16, no_address: DaemonError) -> Result<Vec<SocketAddr>, DaemonError> {
+    let (name, port) = match trimmed(text).rsplit_once(':') {
+        Some((name, port)) => (name, port.parse().unwrap_or(0)),
+        None => (trimmed(text), default_port),
+    };
+    if port == 0 || !value::is_dns_name(name) {
+        return Err(no_address);
+    }
+
+    match host::resolve(name).await {
+        Ok(addresses) => Ok(addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect()),
+        Err(error) => {
+            let message = format!("{}, and no name that this host resolves: {error}", no_address.message);
+            Err(DaemonError { message, ..no_address })
+        }
+    }
+}
+
 /// Parses an address or an interface, with an optional port.
-pub(super) fn parse_address(text: &str, default_port: u16) -> Result<SocketAddr, DaemonError> {
+fn parse_address(text: &str, default_port: u16) -> Result<SocketAddr, DaemonError> {
     let address = value::socket_address(text, default_port);
     address.filter(|address| !address.ip().is_unspecified() && address.port() != 0).ok_or_else(|| {
         let hint = format!(

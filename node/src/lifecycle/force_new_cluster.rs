@@ -65,7 +65,7 @@ pub async fn restore(
 ) -> Result<v1::RestoreResponse, DaemonError> {
     let mut data = lock_outside_cluster(daemon).await?;
     let old = backup::read(file)?;
-    let advertise = first_advertise(daemon, &request.advertise)?;
+    let advertise = first_advertise(daemon, &request.advertise).await?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
     let mut response = v1::RestoreResponse {
         old_cluster_id: old.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),

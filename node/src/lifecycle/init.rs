@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use ipnet::{Ipv4Net, Ipv6Net};
 use pontoon_proto::value::trimmed;
-use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
+use pontoon_proto::{JoinToken, v1};
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::diagnosis::doctor::{self, Finding};
 use pontoon_store::model::admin::Origin;
@@ -22,7 +22,7 @@ use pontoon_store::{Authority, AuthorityError, Certificate, ClusterKey, Store, h
 use tracing::info;
 
 use super::{
-    Entrant, admit_command, entrant, first_advertise, lock_outside_cluster, open_store, parse_address, start_member,
+    Entrant, admit_command, entrant, first_advertise, lock_outside_cluster, open_store, peer_addresses, start_member,
 };
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
@@ -94,7 +94,7 @@ pub async fn init(
     origin: Option<&Origin>,
 ) -> Result<v1::InitResponse, DaemonError> {
     let mut data = lock_outside_cluster(daemon).await?;
-    let advertise = first_advertise(daemon, &request.advertise)?;
+    let advertise = first_advertise(daemon, &request.advertise).await?;
     let entrant = Entrant { voter_only: request.voter_only, ..entrant(&request.name, advertise, &request.data_addr)? };
     refuse_second_cluster(&data, &request.seeds).await?;
 
@@ -182,8 +182,7 @@ async fn choose_pools(daemon: &Daemon, requested: &[v1::Pool]) -> Result<(Vec<Po
 
 /// Returns an error if one of the seed hosts already belongs to a cluster.
 async fn refuse_second_cluster(data: &DataDir, seeds: &[String]) -> Result<(), DaemonError> {
-    let seeds = seeds.iter().map(|seed| parse_address(seed, DEFAULT_PEER_PORT));
-    let seeds = seeds.collect::<Result<Vec<_>, _>>()?;
+    let seeds = peer_addresses(seeds).await?;
     let requests = seeds.iter().map(|seed| hello(data.key(), *seed, SEED_DEADLINE));
     let answers = join_all(requests).await;
 

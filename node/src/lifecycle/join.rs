@@ -4,19 +4,20 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use pontoon_proto::{DEFAULT_PEER_PORT, JoinToken, v1};
-use pontoon_rules::diagnosis::doctor::{Finding, MAX_SKEW_MS, pools, wireguard};
+use pontoon_proto::{JoinToken, v1};
+use pontoon_rules::diagnosis::doctor::{Finding, MAX_SKEW_MS, plain_across_nat, pools, wireguard};
 use pontoon_store::model::command::AdmitNode;
 use pontoon_store::model::object::Node;
 use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::{AdmitError, Admitted, JoinClient, NodeKey};
 use tokio::time::{Instant, sleep};
 use tracing::info;
 
 use super::{
-    admit_command, entrant, listening_port, lock_data_dir, lock_outside_cluster, open_store, parse_address, rejoin,
-    start_member,
+    admit_command, advertise_address, entrant, listening_port, lock_data_dir, lock_outside_cluster, open_store,
+    peer_addresses, rejoin, start_member,
 };
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
@@ -67,21 +68,20 @@ async fn superseded_member(daemon: &Daemon, request: &v1::JoinRequest) -> Result
         return Ok(None);
     }
 
-    let (token, peers) = destination(request)?;
+    let (token, peers) = destination(request).await?;
     let (client, _) = first_client(&peers, member.store().key(), &token).await?;
     let is_successor = client.host.cluster.is_some_and(|cluster| successors.contains(&cluster));
     Ok(is_successor.then_some(member))
 }
 
 /// Returns the token of a request, and the addresses to try.
-fn destination(request: &v1::JoinRequest) -> Result<(JoinToken, Vec<SocketAddr>), DaemonError> {
+async fn destination(request: &v1::JoinRequest) -> Result<(JoinToken, Vec<SocketAddr>), DaemonError> {
     let token: JoinToken = request.token.parse().map_err(|error| {
         let hint = "create a token with pontoon token create on a node of the cluster";
         DaemonError::new(ErrorKind::MalformedToken, format!("{error}"), hint)
     })?;
 
-    let peers = request.peers.iter().map(|peer| parse_address(peer, DEFAULT_PEER_PORT));
-    let mut peers = peers.collect::<Result<Vec<_>, _>>()?;
+    let mut peers = peer_addresses(&request.peers).await?;
     peers.extend(&token.addresses);
     Ok((token, peers))
 }
@@ -103,14 +103,14 @@ async fn ask_for_admission(
     data: &mut DataDir,
     request: v1::JoinRequest,
 ) -> Result<Admission, DaemonError> {
-    let (token, peers) = destination(&request)?;
+    let (token, peers) = destination(&request).await?;
     let (mut client, peer) = first_client(&peers, data.key(), &token).await?;
     let warning = compare_clocks(&client, peer)?;
 
     let port = listening_port(daemon);
     let advertise = match request.advertise.as_str() {
         "" => SocketAddr::new(host::source_address(peer)?, port),
-        given => parse_address(given, port)?,
+        given => advertise_address(given, port).await?,
     };
     let mut entrant = entrant(&request.name, advertise, &request.data_addr)?;
     entrant.voter_only = request.voter_only;
@@ -126,7 +126,7 @@ async fn ask_for_admission(
     let attempt = data.attempt()?;
     let node = admit_command(data, &entrant, None, attempt);
     let lacks_wireguard = !node.wireguard && !node.voter_only;
-    let admitted = admit_with_retries(&mut client, &node, &token).await?;
+    let admitted = admit(&mut client, node, &token).await?;
     Ok(Admission { admitted, peer, warning, lacks_wireguard })
 }
 
@@ -155,9 +155,48 @@ async fn arrive(
     }
     let node = member.ready().await.unwrap_or(node);
     warnings.extend(advice::after_arrival(daemon, &member, false).await);
+    warnings.extend(plain_networks(&member.store().state(), &node));
     warnings.extend(pools(&member.store().state()).map(Finding::warning_text));
 
     Ok(v1::JoinResponse { cluster_id: cluster.to_string(), node: Some((&node).into()), warnings })
+}
+
+/// Returns a warning for each network that does not cross the NAT of a new node.
+fn plain_networks(state: &State, node: &Node) -> Vec<String> {
+    let findings = state.networks.values().filter_map(|network| plain_across_nat(state, network, [node]));
+    findings.map(Finding::warning_text).collect()
+}
+
+/// Requests the admission. If the cluster cannot call this host back, the source address that the cluster sees tells
+/// NAT from a closed port.
+async fn admit(client: &mut JoinClient, node: AdmitNode, token: &JoinToken) -> Result<Admitted, DaemonError> {
+    let error = match admit_with_retries(client, &node, token).await {
+        Err(error) if error.is(ErrorKind::AdvertiseUnreachable) => error,
+        answer => return answer,
+    };
+
+    let is_own = |address| host::require_local(address).is_ok();
+    let port = node.advertise.port();
+    let hint = match client.seen_as {
+        None => format!("{}; if this host is behind NAT, add --behind-nat", error.hint),
+        Some(seen) if is_own(seen) => format!(
+            "{}: no NAT hides this host, so a firewall may close {port}/tcp; to leave the port closed, add --behind-nat",
+            error.hint
+        ),
+        Some(seen) if node.voter_only => format!(
+            "this host is behind the NAT of {seen}, and a voter must accept connections: forward {port}/tcp to this \
+             host, and set --advertise and --data-addr"
+        ),
+        // With a foreign advertise address, the user expects a forwarded port.
+        Some(seen) if !is_own(node.advertise.ip()) => {
+            format!("this host is behind the NAT of {seen}: forward {port}/tcp to this host, or omit --advertise")
+        }
+        Some(seen) => {
+            info!(public = %seen, private = %node.advertise.ip(), "this host is behind NAT");
+            return admit_with_retries(client, &AdmitNode { behind_nat: true, ..node }, token).await;
+        }
+    };
+    Err(DaemonError { hint, ..error })
 }
 
 /// Requests the admission to the cluster. Retries while the cluster still considers the replaced node alive: the
@@ -275,7 +314,7 @@ async fn caught_up(member: &Member) -> Result<Node, DaemonError> {
     let mut applied = member.store().applied();
     let waiting = async {
         loop {
-            if let Some(node) = own_node(member) {
+            if let Some(node) = member.own_node() {
                 return node;
             }
             // Without further states, only the timeout ends the wait.
@@ -296,11 +335,4 @@ async fn caught_up(member: &Member) -> Result<Node, DaemonError> {
              address",
         )
     })
-}
-
-/// Returns this node, once the local state knows the node.
-fn own_node(member: &Member) -> Option<Node> {
-    let state = member.store().state();
-    let node = state.nodes.get(&member.node())?;
-    member.store().is_known_in(&state).then(|| node.clone())
 }

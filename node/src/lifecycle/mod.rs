@@ -39,7 +39,7 @@ use crate::member::endpoints::journal::Journal;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::{CarriedState, Member};
 use crate::{background, host};
-use address::{data_address, first_advertise, parse_address};
+use address::{advertise_address, data_address, first_advertise, peer_addresses};
 pub use copy::reset;
 pub use init::init;
 pub(crate) use init::parse_pool;

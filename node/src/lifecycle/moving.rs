@@ -8,7 +8,7 @@ use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, MoveNode, Outcome};
 use tracing::info;
 
-use super::{copy, data_address, listening_port, lock_data_dir, parse_address};
+use super::{advertise_address, copy, data_address, listening_port, lock_data_dir};
 use crate::daemon::Daemon;
 use crate::diagnosis::advice;
 use crate::error::{DaemonError, ErrorKind};
@@ -27,7 +27,7 @@ pub async fn move_to(
     let own = objects::find_node(&member.store().state(), &member.node().to_string())?.clone();
     let advertise = match request.advertise.as_str() {
         "" => own.advertise,
-        text => parse_address(text, listening_port(daemon))?,
+        text => advertise_address(text, listening_port(daemon)).await?,
     };
     let data_addr = match request.data_addr.as_str() {
         // The request has no data address. If both addresses were the same before, both change together.

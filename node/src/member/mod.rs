@@ -21,6 +21,7 @@ use parking_lot::Mutex;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{ClusterId, NodeId, RaftId};
+use pontoon_store::model::object::Node;
 use pontoon_store::{ReadError, Store, ThreadSafe};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -94,6 +95,13 @@ impl fmt::Debug for Member {
 }
 
 impl Member {
+    /// Returns this node, once the local state knows the node.
+    pub(crate) fn own_node(&self) -> Option<Node> {
+        let state = self.store.state();
+        let node = state.nodes.get(&self.node())?;
+        self.store.is_known_in(&state).then(|| node.clone())
+    }
+
     /// Creates a member without its background tasks: [`Self::set_background`] adds them.
     pub(crate) fn new(
         membership: Membership,

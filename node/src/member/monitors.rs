@@ -6,11 +6,13 @@ pub(crate) mod holders;
 pub(crate) mod hosts;
 pub(crate) mod losses;
 pub(crate) mod lost;
+pub(crate) mod nat;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
 pub(crate) mod report;
 pub(crate) mod returns;
 pub(crate) mod switching;
+pub(crate) mod tunnel_name;
 pub(crate) mod tunnels;
 
 use std::collections::BTreeMap;

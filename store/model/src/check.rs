@@ -47,8 +47,9 @@ impl State {
         let founded = self.cluster.is_some();
         found.unless(founded || self.nodes.is_empty(), || "there are nodes without a cluster".to_owned());
         found.unique("node name", self.nodes.values().map(|node| &node.name));
-        found.unique("advertise address", self.nodes.values().map(|node| node.advertise));
-        found.unique("data address", self.nodes.values().map(|node| node.data_addr));
+        let public = || self.nodes.values().filter(|node| !node.behind_nat);
+        found.unique("advertise address", public().map(|node| node.advertise));
+        found.unique("data address", public().map(|node| node.data_addr));
         found.unique("public key", self.nodes.values().map(|node| node.public_key));
         found.unique("Raft id", self.nodes.values().map(|node| node.raft_id));
         found.unique("tunnel number", self.tunnels().map(|(_, tunnel)| tunnel.number));

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 pub use super::apply::encryption::{ConfirmStep, ReportTunnel, RotateKeys};
 use super::id::{NetworkId, NodeId};
+use super::level::RELAYS;
 use super::object::{Cluster, Network, Node};
 use super::state::State;
 use super::switch::{Devices, Switch};
@@ -162,6 +163,19 @@ impl State {
     /// Returns the cluster's rule for encryption.
     pub fn encryption(&self) -> Encryption {
         self.cluster.as_ref().map(|cluster| cluster.encryption).unwrap_or_default()
+    }
+
+    /// Returns whether a node behind NAT makes new networks encrypted by default. Plain VXLAN crosses no NAT, but an
+    /// encrypted network would exclude the nodes without WireGuard.
+    pub fn encrypts_for_nat(&self) -> bool {
+        self.has_level(RELAYS)
+            && self.nodes.values().any(|node| node.behind_nat)
+            && self.nodes_without_tunnel().next().is_none()
+    }
+
+    /// Returns whether no inquiry reaches a node: NAT hides the node, and some daemons know no reverse connections.
+    pub fn is_beyond_inquiries(&self, node: &Node) -> bool {
+        node.behind_nat && !self.has_level(RELAYS)
     }
 
     /// Returns whether the nodes need their tunnels.

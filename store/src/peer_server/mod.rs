@@ -3,11 +3,14 @@
 mod accept;
 pub(crate) mod denials;
 pub(crate) mod inquiry;
+mod reverse;
 pub(crate) mod service;
 pub(crate) mod warnings;
 
+use std::collections::BTreeSet;
 use std::future::Future;
 use std::io;
+use std::net::IpAddr;
 
 #[cfg(feature = "sim")]
 use std::net::SocketAddr;
@@ -42,10 +45,12 @@ use self::accept::accept;
 use self::denials::DenialLog;
 use self::denials::DenialReason;
 use self::inquiry::{InquiryService, Responder};
+use self::reverse::ReverseConnections;
 use self::service::Service;
 use self::warnings::Board;
 use self::warnings::BoardService;
 use crate::join::process;
+use crate::model::id::NodeId;
 use crate::model::time::Timestamp;
 use crate::raft::channel::{Caller, shown};
 #[cfg(feature = "sim")]
@@ -82,6 +87,9 @@ pub struct StoreSlot {
     denials: DenialLog,
     board: Board,
     responder: Responder,
+    reverse: ReverseConnections,
+    /// Nodes that this host reaches only through a relay.
+    relayed: Arc<RwLock<BTreeSet<NodeId>>>,
 }
 
 impl StoreSlot {
@@ -96,6 +104,8 @@ impl StoreSlot {
             denials: DenialLog::default(),
             board: Board::default(),
             responder: Responder::default(),
+            reverse: ReverseConnections::default(),
+            relayed: Arc::default(),
         }
     }
 
@@ -133,7 +143,7 @@ impl StoreSlot {
         &self.key
     }
 
-    pub(crate) fn hello(&self) -> v1::HelloResponse {
+    pub(crate) fn hello(&self, caller: Option<IpAddr>) -> v1::HelloResponse {
         let store = self.get();
         let name_in = |store: &Store| {
             let node = store.node();
@@ -146,6 +156,7 @@ impl StoreSlot {
             time_ms: (self.clock)().0,
             raft_id: store.as_ref().map_or(0, |store| store.id().0),
             process: process(),
+            caller_address: caller.map(|address| address.to_string()).unwrap_or_default(),
         }
     }
 

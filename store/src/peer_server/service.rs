@@ -105,13 +105,13 @@ impl Service {
 }
 
 /// Returns the node of a calling observer.
-fn node_of(store: &Store, caller: RaftId) -> Result<NodeId, Status> {
+pub(super) fn node_of(store: &Store, caller: RaftId) -> Result<NodeId, Status> {
     let node = store.state().node_with_raft_id(caller).map(|node| node.id);
     node.ok_or_else(|| Status::unavailable("this member does not know the caller's node yet"))
 }
 
 /// Separates the description of a call from its message.
-fn split<T>(request: Request<T>) -> (Request<()>, T) {
+pub(super) fn split<T>(request: Request<T>) -> (Request<()>, T) {
     let (metadata, extensions, message) = request.into_parts();
     (Request::from_parts(metadata, extensions, ()), message)
 }
@@ -315,8 +315,9 @@ impl v1::peer_server::Peer for Service {
 
 #[tonic::async_trait]
 impl v1::entrance_server::Entrance for Service {
-    async fn hello(&self, _request: Request<v1::HelloRequest>) -> RpcResult<v1::HelloResponse> {
-        Ok(Response::new(self.slot.hello()))
+    async fn hello(&self, request: Request<v1::HelloRequest>) -> RpcResult<v1::HelloResponse> {
+        let caller = shown(&request).ok().map(|shown| shown.address.ip().to_canonical());
+        Ok(Response::new(self.slot.hello(caller)))
     }
 
     async fn admit(&self, request: Request<v1::AdmitRequest>) -> RpcResult<v1::AdmitResponse> {

@@ -92,6 +92,8 @@ pub struct ContainerPair {
     policy: WalkStep,
     /// Trace of the tunnel between both hosts.
     tunnel: Option<TracePlan>,
+    /// True if NAT hides one of the hosts.
+    has_nat: bool,
     /// All holders of the called movable address, if there are several.
     rivals: Vec<String>,
 }
@@ -112,7 +114,7 @@ pub enum NoAnswer {
     Outage(Outage),
     /// The daemon does not know the question.
     Older,
-    /// The cause is unknown, as for a node behind NAT.
+    /// The cause is unknown.
     Unexplained,
 }
 

@@ -77,7 +77,8 @@ impl Creation<'_> {
             warnings.push(kept_warning(existing, &format!("{ALLOW_ROUTERS}={}", !wants_routers), &cure));
         }
 
-        if existing.encrypted && !self.request.encrypted.unwrap_or(state.encryption() != Encryption::Off) {
+        let by_default = state.encryption() != Encryption::Off || state.encrypts_for_nat();
+        if existing.encrypted && !self.request.encrypted.unwrap_or(by_default) {
             let cure = network_set().words("--encrypted=off");
             warnings.push(kept_warning(existing, "its encryption", &cure));
         }

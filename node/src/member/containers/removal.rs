@@ -39,10 +39,12 @@ pub(crate) async fn silent_holders(member: &Member, slot: &StoreSlot, network: N
 
 /// Returns whether the log has all containers of a node on a network.
 async fn confirms(member: &Member, slot: &StoreSlot, network: NetworkId, node: NodeId) -> bool {
-    // No call reaches a node behind NAT. While the leader hears such a node, its reports arrive.
-    let behind_nat = member.store().state().nodes.get(&node).filter(|known| known.behind_nat).map(|known| known.state);
-    if let Some(state) = behind_nat {
-        return state == NodeState::Ready;
+    {
+        // While the leader hears a node, its reports arrive.
+        let state = member.store().state();
+        if let Some(known) = state.nodes.get(&node).filter(|known| state.is_beyond_inquiries(known)) {
+            return known.state == NodeState::Ready;
+        }
     }
 
     let request = v1::InquireRequest { report_of: network.0, ..v1::InquireRequest::default() };

@@ -482,6 +482,7 @@ fn response(state: &State, endpoint: &Endpoint) -> v1::AttachResponse {
     });
 
     v1::AttachResponse {
+        warnings: Vec::new(),
         endpoint: Some(objects::endpoint(state, endpoint)),
         egress_addresses: egress.map(|address| address.to_string()).collect(),
     }

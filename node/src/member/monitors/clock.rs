@@ -38,7 +38,11 @@ pub(crate) fn others(member: &Member) -> BTreeMap<NodeId, SocketAddr> {
 
 fn following(state: &State, me: NodeId) -> BTreeMap<NodeId, SocketAddr> {
     let after = state.nodes.range(me..).chain(state.nodes.range(..me)).map(|(_, node)| node);
-    after.filter(|node| node.id != me).take(MAX_COMPARED).map(|node| (node.id, node.advertise)).collect()
+    after
+        .filter(|node| node.id != me && !node.behind_nat)
+        .take(MAX_COMPARED)
+        .map(|node| (node.id, node.advertise))
+        .collect()
 }
 
 /// Compares this host's clock with other nodes, periodically and after changes of the node list.

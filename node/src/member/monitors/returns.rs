@@ -16,12 +16,14 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns whether a node runs all containers that this node's view has there.
 pub(super) async fn confirms(member: &Member, slot: &StoreSlot, node: NodeId) -> bool {
-    // No call reaches a node behind NAT, and an earlier release lacks the answer. While the leader hears such a node, its
-    // reports arrive.
-    if let Some(known) =
-        member.state().nodes.get(&node).filter(|known| known.behind_nat || known.feature_level < BLOCKS)
     {
-        return known.state == NodeState::Ready;
+        // An earlier release lacks the answer. While the leader hears such a node, its reports arrive.
+        let state = member.state();
+        if let Some(known) = state.nodes.get(&node)
+            && (state.is_beyond_inquiries(known) || known.feature_level < BLOCKS)
+        {
+            return known.state == NodeState::Ready;
+        }
     }
 
     let running = running(member, node);

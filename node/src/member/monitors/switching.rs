@@ -1,6 +1,7 @@
 //! Reports this node's tunnel keys, and confirms the steps of switches. `pontoon_rules::features::switching` makes the
 //! decisions.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -32,6 +33,8 @@ pub(crate) struct Switching {
     member: Arc<Member>,
     names: KernelNames,
     options: TunnelOptions,
+    /// Address of the DNS name that replaces the address in `options`, once a lookup has succeeded.
+    pub(crate) named: Option<watch::Receiver<Option<IpAddr>>>,
     folder: TunnelFolder,
     /// Status of the reconcile loop, which changes with the state.
     passes: watch::Receiver<DataPlaneStatus>,
@@ -66,7 +69,15 @@ pub(crate) async fn first_key(member: &Member) {
 
 impl Switching {
     pub(crate) fn new(member: Arc<Member>, names: KernelNames, options: TunnelOptions, folder: TunnelFolder) -> Self {
-        Self { passes: member.reconciler.status(), member, names, options, folder, next_search: Some(Instant::now()) }
+        Self {
+            passes: member.reconciler.status(),
+            member,
+            names,
+            options,
+            named: None,
+            folder,
+            next_search: Some(Instant::now()),
+        }
     }
 
     /// Returns whether the kernel has WireGuard. An administrator may install the module at any time.
@@ -75,6 +86,15 @@ impl Switching {
             self.next_search = if has_wireguard().await { None } else { Some(Instant::now() + PERIOD) };
         }
         self.next_search.is_none()
+    }
+
+    /// Takes the address of the DNS name. Until the first lookup, the reported address stays.
+    fn follow_name(&mut self) {
+        let Some(named) = &mut self.named else { return };
+        let resolved = *named.borrow_and_update();
+        let reported = || self.member.store().state().nodes.get(&self.member.node())?.tunnel?.public_addr;
+
+        self.options.public_addr = resolved.or_else(reported);
     }
 
     /// Returns the next change that this node's keys need.
@@ -159,6 +179,7 @@ impl Periodic for Switching {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.passes.borrow_and_update();
+        self.follow_name();
         if self.find_wireguard().await {
             self.keep_keys().await?;
         }
@@ -172,6 +193,10 @@ impl Periodic for Switching {
     }
 
     async fn wake(&mut self) {
-        changed(&mut self.passes).await;
+        let Some(named) = &mut self.named else { return changed(&mut self.passes).await };
+        tokio::select! {
+            () = changed(&mut self.passes) => {}
+            () = changed(named) => {}
+        }
     }
 }

@@ -154,17 +154,23 @@ impl Action for CreateNetwork {
         }
         check_reservations(self, &subnets)?;
 
-        let encrypted = change.choose_encrypted(&self.shown(), self.encrypted)?;
+        // A request whose MTU fits no tunnel keeps its plain network.
+        let mtu = self.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
+        let crosses_nat = self.encrypted != Some(false)
+            && change.state.encrypts_for_nat()
+            && change.choose_mtu(&self.shown(), mtu, &subnets, true).is_ok();
+
+        let encrypted = change.choose_encrypted(&self.shown(), self.encrypted)? || crosses_nat;
         // In a cluster that encrypts, a later switch of a plain network then needs no change of the MTU.
         let for_tunnel = encrypted || self.mtu.is_none() && change.state.encryption() != Encryption::Off;
-        let mtu = self.mtu.map_or(WantedMtu::Auto, WantedMtu::Fixed);
 
         let network = Network {
             id: NetworkId::at(change.entry_index),
             name: self.name.clone(),
             vni: change.choose_vni(self)?,
             mtu: change.choose_mtu(&self.shown(), mtu, &subnets, for_tunnel)?,
-            mtu_auto: false,
+            // The lines of homes are often narrower than their hosts' interfaces.
+            mtu_auto: crosses_nat && self.mtu.is_none(),
             description: None,
             subnets,
             internal: self.internal,

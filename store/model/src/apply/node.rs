@@ -14,7 +14,7 @@ use crate::codec::field::message;
 use crate::command::{Action, LabelNode, Outcome, RemoveNode, RetireMember, SetNodeState, SetVoting, highest};
 use crate::hash::TokenHash;
 use crate::id::{NodeId, RaftId};
-use crate::level::{ATTEMPT_ENDS, ENCRYPTION, MOVES, OBSERVERS, SHORT_ANSWERS, TOKENS, VOTING};
+use crate::level::{ATTEMPT_ENDS, ENCRYPTION, MOVES, OBSERVERS, RELAYS, SHORT_ANSWERS, TOKENS, VOTING};
 use crate::object::{Cluster, Endpoint, Family, HostRoute, Node, NodeState, Token, TokenRole, Voting};
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
@@ -460,6 +460,7 @@ impl Action for MoveNode {
             raft_id: old.raft_id,
             advertise,
             data_addr,
+            behind_nat: old.behind_nat,
         };
         change.check_place(&place, underlay)?;
 
@@ -483,9 +484,16 @@ impl Changing<'_> {
         name::check_text("version", &admit.version, MAX_VERSION)?;
 
         let raft_id = admit.raft_id.unwrap_or(RaftId::at(self.entry_index));
-        let AdmitNode { advertise, data_addr, .. } = *admit;
-        let place =
-            UniqueProperty { cannot: "be admitted", id: replaced, name: &admit.name, raft_id, advertise, data_addr };
+        let AdmitNode { advertise, data_addr, behind_nat, .. } = *admit;
+        let place = UniqueProperty {
+            cannot: "be admitted",
+            id: replaced,
+            name: &admit.name,
+            raft_id,
+            advertise,
+            data_addr,
+            behind_nat,
+        };
         self.check_place(&place, cluster.underlay)?;
         check_admission(admit, cluster)?;
 
@@ -564,9 +572,11 @@ impl Changing<'_> {
                 return Err(Rejection::new(Reason::NodeNameTaken, message, hint));
             }
 
-            let what = if other.advertise == advertise {
+            // A private address has a meaning only behind its router.
+            let may_share = (place.behind_nat || other.behind_nat) && self.state.has_level(RELAYS);
+            let what = if other.advertise == advertise && !may_share {
                 format!("the advertise address {advertise}")
-            } else if other.data_addr == data_addr {
+            } else if other.data_addr == data_addr && !may_share {
                 format!("the data address {data_addr}")
             } else if other.raft_id == raft_id {
                 format!("the Raft id {raft_id}")
@@ -663,6 +673,7 @@ struct UniqueProperty<'a> {
     raft_id: RaftId,
     advertise: SocketAddr,
     data_addr: IpAddr,
+    behind_nat: bool,
 }
 
 fn check_addresses(place: &UniqueProperty<'_>, underlay: Family) -> Result<(), Rejection> {

@@ -10,6 +10,7 @@ use crate::encryption::{
 };
 use crate::fixtures::{tunnel, unchanged};
 use crate::id::NetworkId;
+use crate::level::RELAYS;
 use crate::object::{Family, Voting};
 use crate::switch::SwitchStep;
 
@@ -268,6 +269,39 @@ fn a_node_behind_nat_never_votes() {
         Reason::InvalidNodeAddress,
         &["NAT"],
     );
+}
+
+#[test]
+fn only_nodes_behind_nat_share_an_address() {
+    let twin = |n, behind_nat| {
+        let AdmitNode { advertise, data_addr, .. } = admission(4);
+        Command::AdmitNode(AdmitNode { advertise, data_addr, behind_nat, ..admission(n) })
+    };
+    let (mut world, _) = World::with_tunnels();
+    for command in [twin(4, true), twin(5, true), twin(6, false)] {
+        world.ok(command);
+    }
+    world.refused(twin(7, false), Reason::NodeAddressTaken, &["n6"]);
+
+    // A log from before the level must give the same state as at its time.
+    world.at_level(RELAYS - 1).refused(twin(7, true), Reason::NodeAddressTaken, &["n4"]);
+}
+
+#[test]
+fn a_node_behind_nat_makes_new_networks_encrypted() {
+    let (mut world, _) = World::with_tunnels();
+    world.ok(world.keyed(3, tunnel(3)));
+    assert!(!world.network(named("without-nat")).encrypted);
+
+    world.ok(Command::AdmitNode(AdmitNode { behind_nat: true, ..admission(4) }));
+    assert!(!world.network(named("without-wireguard")).encrypted);
+
+    world.ok(world.keyed(4, tunnel(4)));
+    let network = world.network(named("default"));
+    assert_eq!((network.encrypted, network.mtu, network.mtu_auto), (true, 1390, true));
+    assert!(!world.network(with("plain", false)).encrypted);
+    assert!(!world.network(CreateNetwork { mtu: Some(1450), ..named("large") }).encrypted);
+    assert!(!world.at_level(RELAYS - 1).network(named("old-level")).encrypted);
 }
 
 #[test]

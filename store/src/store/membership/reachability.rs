@@ -87,6 +87,11 @@ impl Reachability {
         self.contact.channels.close();
         self.forwarder.close();
 
+        // No peer can call a node behind NAT, at any address.
+        if self.local.state().nodes.get(&self.local.node()).is_some_and(|own| own.behind_nat) {
+            return Ok(());
+        }
+
         let mut reason = String::new();
         for (id, peer) in others {
             match self.ask_to_call_back(id.0, &peer, address).await {

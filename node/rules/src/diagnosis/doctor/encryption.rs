@@ -49,16 +49,41 @@ pub fn encryption(state: &State) -> Vec<Finding> {
 
     let remote: Vec<&Node> = state.nodes.values().filter(|node| !node.is_direct()).collect();
     for network in state.networks.values().filter(|network| !network.encrypted) {
-        let name = &network.name;
-        let cure = format!("run {}", ShellCommand::new("pontoon network set").arg(name).words("--encrypted on"));
         let is_on = |node: &&Node| state.networks_of_node(node.id).contains(&network.id);
-        if let Some(remote) = names(remote.iter().copied().filter(is_on)) {
-            warn(format!("network {name} is plain, and plain VXLAN does not cross the NAT of node {remote}"), &cure);
+        if let Some(finding) = plain_across_nat(state, network, remote.iter().copied().filter(is_on)) {
+            found.push(finding);
         } else if state.encryption() == Encryption::Wanted {
-            warn(format!("network {name} is plain, although the cluster has the setting encryption=wanted"), &cure);
+            let evidence =
+                format!("network {} is plain, although the cluster has the setting encryption=wanted", network.name);
+            found.push(Finding::warning(Check::Encryption, evidence, format!("run {}", encrypt(network))));
         }
     }
     found
+}
+
+/// Returns the command that encrypts a network.
+pub(in crate::diagnosis) fn encrypt(network: &Network) -> ShellCommand {
+    ShellCommand::new("pontoon network set").arg(&network.name).words("--encrypted on")
+}
+
+/// Warns about a plain network if NAT hides one of these nodes.
+pub fn plain_across_nat<'a>(
+    state: &State,
+    network: &Network,
+    nodes: impl IntoIterator<Item = &'a Node>,
+) -> Option<Finding> {
+    if network.encrypted {
+        return None;
+    }
+
+    let remote = names(nodes.into_iter().filter(|node| !node.is_direct()))?;
+    let evidence =
+        format!("network {} is plain, and plain VXLAN does not cross the NAT of node {remote}", network.name);
+    let cure = match names(state.nodes_without_tunnel()) {
+        Some(lacking) => format!("run `modprobe wireguard` on {lacking}, and then run {}", encrypt(network)),
+        None => format!("run {}", encrypt(network)),
+    };
+    Some(Finding::warning(Check::Encryption, evidence, cure))
 }
 
 /// Describes the switch of a network, or the key rotation.

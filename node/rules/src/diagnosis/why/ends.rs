@@ -257,6 +257,7 @@ impl<'a> ClusterFacts<'a> {
         };
 
         let pair = ContainerPair {
+            has_nat: nodes.iter().filter_map(|id| self.state.nodes.get(id)).any(|node| !node.is_direct()),
             ends: [client, server],
             called,
             network: network.clone(),

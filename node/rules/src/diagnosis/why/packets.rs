@@ -9,7 +9,7 @@ use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::probes::{is_answered, is_lossy};
 use super::{ContainerPair, FollowUp, PairFacts, Question, WalkStep};
-use crate::diagnosis::doctor::UNTRACKED;
+use crate::diagnosis::doctor::{UNTRACKED, encrypt};
 
 /// Maximum number of other ports in a message.
 const MAX_PORTS: usize = 8;
@@ -54,6 +54,11 @@ fn tunnel(pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
         (false, true) => (format!("from {server} to {client}"), at_client.port),
         (false, false) => (format!("between {client} and {server}"), at_server.port),
     };
+    if pair.has_nat && !pair.is_encrypted() {
+        let evidence = format!("plain VXLAN does not cross the NAT between {client} and {server}");
+        return WalkStep::failure(StepKind::Tunnel, evidence, "encrypt the network").run("", encrypt(&pair.network));
+    }
+
     let untracked = if pair.is_encrypted() { "" } else { UNTRACKED };
     let cure = format!("a guess: allow {port}/udp {direction}, in each firewall on the way{untracked}");
 
