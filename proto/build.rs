@@ -43,13 +43,15 @@ const ENUM_FIELDS: &[(&str, &str)] = &[
 ];
 
 /// Fields with keys and hashes. `-o json` prints hexadecimal digits instead of a list of bytes.
-const HEX_FIELDS: [&str; 6] = [
+const HEX_FIELDS: [&str; 8] = [
     "pontoon.v1.Node.public_key",
     "pontoon.v1.AdmitNode.public_key",
     "pontoon.v1.Admin.public_key",
     "pontoon.v1.Token.hash",
     "pontoon.v1.Tunnel.key",
     "pontoon.v1.Tunnel.next_key",
+    "pontoon.v1.Tunnel.inner_key",
+    "pontoon.v1.Tunnel.next_inner_key",
 ];
 
 /// Files with the services that nodes call on each other.

@@ -6,7 +6,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::dataplane::relay::PathChoices;
 use pontoon_rules::features::switching::may_have_missed_a_switch;
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
@@ -27,6 +29,7 @@ use crate::member::containers::reporter::Reporter;
 use crate::member::containers::{announcer, sharing};
 use crate::member::endpoints::attach;
 use crate::member::endpoints::local::LocalEndpoints;
+use crate::member::monitors::relay::{self, ChosenPaths, PathChooser};
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnel_name::TunnelName;
 use crate::member::monitors::tunnels::TunnelTests;
@@ -45,6 +48,7 @@ struct Source {
     store: Store,
     node: NodeId,
     local_endpoints: Arc<LocalEndpoints>,
+    paths: Arc<ChosenPaths>,
     /// Revision of the tables at the latest read of the state.
     revision: AtomicU64,
 }
@@ -69,6 +73,10 @@ impl StateSource for Source {
 
     fn service_facts(&self) -> Arc<ContainerFacts> {
         self.local_endpoints.services.facts()
+    }
+
+    fn path_choices(&self) -> Arc<PathChoices> {
+        self.paths.choices()
     }
 
     fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
@@ -100,17 +108,23 @@ pub(crate) fn start(
 
     let local_endpoints = carried.local_endpoints.clone();
     let changes = local_endpoints.containers.changes();
-    let source =
-        Arc::new(Source { store: store.clone(), node: membership.node, local_endpoints, revision: AtomicU64::new(0) });
+    let paths = Arc::<ChosenPaths>::default();
+    let source = Arc::new(Source {
+        store: store.clone(),
+        node: membership.node,
+        local_endpoints,
+        paths: paths.clone(),
+        revision: AtomicU64::new(0),
+    });
     let (reconciler, reconcile_loop) =
         reconcile::new(linux, daemon.config.names(), source, changes, Arc::default(), daemon.tasks.task("reconcile"));
     // The replica can be older than the kernel, after a change of the role or a crash. The kernel must not go back.
     let reconcile_loop = reconcile_loop.not_before(carried.reached.max(tunnel_keys.confirmed(membership.cluster)));
 
     let stop = CancellationToken::new();
-    let member = Arc::new(Member::new(membership, store, carried, reconciler, stop.clone()));
+    let member = Arc::new(Member::new(membership, store, carried, reconciler, paths, stop.clone()));
 
-    let preparation = prepare_first_pass(member.clone());
+    let preparation = prepare_first_pass(member.clone(), daemon.config.names());
     let stop_loop = stop.clone();
     let reconcile = tokio::spawn(async move {
         stop_loop.run_until_cancelled(preparation).await;
@@ -180,10 +194,12 @@ fn spawn_for_tunnels(daemon: &Daemon, member: &Arc<Member>, keys: TunnelFolder) 
         spawned.push(spawn_periodic(member, tasks.task("tunnel-name"), lookups));
     }
 
+    let paths = PathChooser::new(member.clone(), daemon.slot.clone(), names.clone());
     let tunnels = TunnelTests { member: member.clone(), names, woken: None };
     spawned.extend([
         spawn_periodic(member, tasks.task("encryption"), switching),
         spawn_periodic(member, tasks.task("tunnels"), tunnels),
+        spawn_periodic(member, tasks.task("relay"), paths),
     ]);
     spawned
 }
@@ -221,7 +237,7 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
 }
 
 /// Waits until the replica is new enough for the first pass, or until the timeouts. Then reads the facts for the pass.
-async fn prepare_first_pass(member: Arc<Member>) {
+async fn prepare_first_pass(member: Arc<Member>, names: KernelNames) {
     let store = member.store();
     store.recovered(RECOVERY_TIMEOUT).await;
     if may_have_missed_a_switch(&member.state(), member.node()) {
@@ -229,6 +245,7 @@ async fn prepare_first_pass(member: Arc<Member>) {
         let _ = store.read_barrier(RECOVERY_TIMEOUT).await;
     }
 
+    relay::adopt(&member, &names).await;
     services::backends::prepare(&member).await;
 }
 

@@ -7,14 +7,14 @@ mod defaults;
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Background, Cluster, Options, Transfer, run_with};
+use pontoon_tests::lab::{Background, Cluster, Nat, Options, Transfer, run_with};
 use pontoon_tests::wait_for;
 
 use crate::doctor::is_well;
 use crate::fast_path::takes;
 use crate::services::every_rule_works;
 use crate::tunnels::forgery::forged_frame_arrives;
-use crate::tunnels::{OFF, ON, SOON, VNI, count_vxlan, on_the_lan, on_three_hosts, reaches};
+use crate::tunnels::{OFF, ON, SOON, VNI, count_vxlan, on_the_lan, on_three_hosts, reaches, relay};
 
 #[test]
 fn containers_on_two_hosts_reach_each_other() -> Result<()> {
@@ -65,6 +65,11 @@ fn a_dropping_rule_is_found_on_an_encrypted_network() -> Result<()> {
         cluster.form()?;
         crate::why::each_rule_is_traced(cluster, "--encrypted")
     })
+}
+
+#[test]
+fn encryption_connects_two_homes_through_a_relay() -> Result<()> {
+    relay::in_two_homes([Nat::RandomPorts; 2], |cluster, _, ends| relay::hides_full_packets(cluster, ends))
 }
 
 #[test]

@@ -3,6 +3,7 @@
 
 pub(crate) mod forgery;
 mod netlink;
+pub(crate) mod relay;
 
 use std::fs;
 use std::net::UdpSocket;

@@ -33,7 +33,7 @@ pub(crate) struct EventsArgs {
 }
 
 /// Values of the filter `event=`.
-const ACTIONS: [&str; 27] = [
+const ACTIONS: [&str; 29] = [
     "start",
     "stop",
     "join",
@@ -50,6 +50,8 @@ const ACTIONS: [&str; 27] = [
     "out",
     "standby",
     "mtu",
+    "relay",
+    "direct",
     "kernel",
     "docker",
     "contact",

@@ -94,7 +94,8 @@ fn tunnels(tunnels: &[TunnelStatus], now: Timestamp) -> String {
     let rows = tunnels.iter().map(|tunnel| {
         let state = if tunnel.answers { "answers" } else { "silent" }.to_owned();
         let [received, sent] = [tunnel.received_bytes, tunnel.sent_bytes].map(|bytes| DecimalBytes(bytes).to_string());
-        let endpoint = or_none(&tunnel.endpoint);
+        let endpoint =
+            if tunnel.relay.is_empty() { or_none(&tunnel.endpoint) } else { format!("through {}", tunnel.relay) };
         let handshake = ago(tunnel.handshake_ms, now);
         [tunnel.node.clone(), state, endpoint, handshake, received, sent, tunnel.clear_packets.to_string()]
     });

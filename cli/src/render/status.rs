@@ -1,5 +1,6 @@
 //! `pontoon status`.
 
+use indicatif::DecimalBytes;
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     AddressFamily, Cluster, DataPlane, HostPath, Level, Member, PathState, StatusResponse, TaskState, TaskStatus,
@@ -193,12 +194,13 @@ fn members(answer: &StatusResponse) -> String {
     table(&["ID", "NAME", "ROLE", "STATE", "ADDRESS", "VTEP", "STORED", "HEARD"], rows)
 }
 
-/// Formats the paths. Without `verbose`, a long table shrinks to its faults and a count of each state.
+/// Formats the paths. Without `verbose`, a long table shrinks to its faults, its relays and a count of each state.
 fn paths(answer: &StatusResponse, verbose: bool) -> String {
     let shown: Vec<&HostPath> = if verbose || answer.paths.len() <= MAX_PATHS {
         answer.paths.iter().collect()
     } else {
-        FAULTS.into_iter().flat_map(|state| paths_in_state(answer, state).take(MAX_PATHS)).collect()
+        let relayed = paths_in_state(answer, PathState::Ok).filter(|path| path.relay != 0).take(MAX_PATHS);
+        FAULTS.into_iter().flat_map(|state| paths_in_state(answer, state).take(MAX_PATHS)).chain(relayed).collect()
     };
 
     let mut text = String::new();
@@ -236,10 +238,14 @@ fn path_counts(answer: &StatusResponse) -> String {
 
 fn path_row(answer: &StatusResponse, path: &HostPath) -> [String; 6] {
     let [from, to] = [path.from, path.to].map(|id| node_name(answer, id).unwrap_or_else(|| id.to_string()));
-    let via = if path.encrypted { "WireGuard" } else { "VXLAN" };
+    let via = match node_name(answer, path.relay).filter(|_| path.relay != 0) {
+        Some(relay) => format!("WireGuard through {relay}"),
+        None if path.encrypted => "WireGuard".to_owned(),
+        None => "VXLAN".to_owned(),
+    };
     let time = path.round_trip_us.map(|micros| format!("{:.2} ms", micros as f64 / 1000.0)).unwrap_or_default();
     let mtu = path.mtu.map(|mtu| mtu.to_string()).unwrap_or_default();
-    [from, to, via.to_owned(), path_state(path.state), or_none(&time), or_none(&mtu)]
+    [from, to, via, path_state(path.state), or_none(&time), or_none(&mtu)]
 }
 
 fn path_state(state: i32) -> String {
@@ -299,6 +305,9 @@ fn data_plane(plane: &DataPlane) -> String {
             "Tunnels",
             format!("{up} of {all} answered the latest test; {} clear packets", plane.clear_packets),
         ));
+    }
+    if plane.relayed_bytes > 0 {
+        lines.push(("Relayed", format!("{} for other nodes", DecimalBytes(plane.relayed_bytes))));
     }
     if !plane.failures.is_empty() {
         lines.push(("Failed steps", plane.failures.join("\n")));

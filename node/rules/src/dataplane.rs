@@ -10,6 +10,7 @@
 //! - [`egress`]: subnets and interfaces of the gateway bridge
 //! - [`fast_path`]: forwarding past the bridges
 //! - [`wireguard`]: tunnels of the encrypted networks
+//! - [`relay`]: relays, and the addresses of the paths inside the tunnels
 //! - [`probe`]: network for probes between nodes
 //! - [`path_mtu`]: largest packet size between two nodes
 
@@ -26,4 +27,5 @@ pub mod observed;
 pub mod path_mtu;
 mod place;
 pub mod probe;
+pub mod relay;
 pub mod wireguard;

@@ -7,6 +7,7 @@
 //! - [`multicast`]: frames to all hosts
 //! - [`discovery`]: the containers of all hosts, in the form of Docker's API
 //! - [`switching`]: tunnel keys of this node, and its confirmations in switches of the encryption
+//! - [`relay`]: the choice between a direct tunnel and a relay, and hole punching
 //! - [`preflight`]: requests that the state would accept, but that cannot work on the hosts
 
 pub mod discovery;
@@ -15,5 +16,6 @@ pub mod movable;
 pub mod multicast;
 pub mod policy;
 pub mod preflight;
+pub mod relay;
 pub mod services;
 pub mod switching;

@@ -12,6 +12,7 @@ mod names;
 mod objects;
 mod ping;
 mod policy;
+mod relay;
 mod repairs;
 mod routes;
 mod scopes;

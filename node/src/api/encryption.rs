@@ -109,10 +109,16 @@ pub(super) fn tunnels(state: &State, me: NodeId, observed: &TunnelTest) -> Vec<v
 
     let mut statuses = Vec::new();
     for (node, tunnel) in wireguard::peers(state, me) {
-        let session = observed.session(cluster, cluster.rotations.slots().sending, tunnel);
+        let session = observed.chosen_session(cluster, cluster.rotations.slots().sending, node.id, tunnel);
+        let relay = observed.relay_to(state, node.id);
         statuses.push(v1::TunnelStatus {
             node: node.name.clone(),
-            endpoint: session.endpoint.map(|endpoint| endpoint.to_string()).unwrap_or_default(),
+            endpoint: session
+                .endpoint
+                .filter(|_| relay.is_none())
+                .map(|endpoint| endpoint.to_string())
+                .unwrap_or_default(),
+            relay: relay.map(|relay| relay.name.clone()).unwrap_or_default(),
             answers: observed.answered.contains(&node.id),
             handshake_ms: session.handshake.map_or(0, |time| time.0),
             received_bytes: session.received,
@@ -145,9 +151,11 @@ pub(super) fn attach_warnings(state: &State, network: NetworkId) -> Vec<String> 
 /// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
 pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
     let observed = member.monitors.tunnels.latest();
-    let silent = member.monitors.tunnels.results.unreached().into_iter().filter(runs);
+    let mut troubled = member.monitors.tunnels.results.unreached();
+    troubled.extend(member.monitors.relay.relayed().into_keys().filter(|node| observed.answered.contains(node)));
 
-    let findings = silent.filter_map(|other| doctor::tunnel(state, member.node(), other, &observed));
+    let findings =
+        troubled.into_iter().filter(runs).filter_map(|other| doctor::tunnel(state, member.node(), other, &observed));
     warning_texts(findings.chain([doctor::clear_packets(&observed)]))
 }
 

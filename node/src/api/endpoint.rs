@@ -7,8 +7,7 @@ use std::sync::Arc;
 use pontoon_proto::v1::endpoint_service_server::EndpointService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_store::model::id::Mac;
-use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::id::{Mac, NetworkId};
 use pontoon_store::model::rejection::Reason;
 use tonic::{Request, Response, Status};
 

@@ -24,7 +24,7 @@ use crate::host;
 use crate::member::Member;
 use crate::member::containers::{introduction, removal, sharing};
 use crate::member::events::history::Topic;
-use crate::member::monitors::{drops, holders, returns};
+use crate::member::monitors::{drops, holders, relay, returns};
 
 /// Maximum time to inspect the engine and to report this host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -73,6 +73,9 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     }
     if request.connections {
         super::connections::add_sample(daemon, &member, &mut answer).await;
+    }
+    if request.public_endpoints {
+        answer.public_endpoints = relay::public_endpoints(&member, &daemon.config.names()).await?;
     }
     if request.holders {
         answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();

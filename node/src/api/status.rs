@@ -218,6 +218,7 @@ fn data_plane(member: &Member, state: &State, names: KernelNames) -> v1::DataPla
         data_paths: data_paths(member, state),
         tunnels: encryption::tunnels(state, member.node(), &tunnels),
         clear_packets: tunnels.clear.values().sum(),
+        relayed_bytes: tunnels.relayed_bytes,
         fast_frames: status.facts.fast_frames,
     }
 }

@@ -10,6 +10,7 @@ use pontoon_store::model::encryption::TunnelKey;
 use pontoon_store::model::id::ClusterId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::write_durably;
+use ring::hmac;
 use ring::rand::{SecureRandom, SystemRandom};
 use x25519_dalek::{PublicKey, StaticSecret};
 use zeroize::Zeroizing;
@@ -27,6 +28,12 @@ pub struct TunnelFolder(PathBuf);
 fn public_half(private: &[u8]) -> Option<TunnelKey> {
     let private = StaticSecret::from(<[u8; KEY_BYTES]>::try_from(private).ok()?);
     Some(TunnelKey(PublicKey::from(&private).to_bytes()))
+}
+
+/// Derives the private key of an inner device. The key needs no file, and changes with each rotation.
+fn derive_inner(outer_private: &[u8]) -> Zeroizing<Vec<u8>> {
+    let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, outer_private), b"pontoon inner tunnel");
+    Zeroizing::new(tag.as_ref().to_vec())
 }
 
 impl TunnelFolder {
@@ -81,6 +88,18 @@ impl TunnelFolder {
             return Ok(private);
         }
         Err(io_error("read", &path)(io::Error::other("the key is damaged; remove the file to get a new key")))
+    }
+
+    /// Returns the public key of the inner device that belongs to a key.
+    pub(crate) fn inner_key(&self, outer: TunnelKey) -> Result<TunnelKey, DataDirError> {
+        Ok(public_half(&derive_inner(&self.private(outer)?)).expect("SHA-256 has 32 bytes"))
+    }
+
+    /// Returns the private half of an inner device's key, 32 bytes.
+    pub(crate) fn inner_private(&self, inner: TunnelKey) -> Result<Zeroizing<Vec<u8>>, DataDirError> {
+        let mut derived = self.keys()?.into_iter().filter_map(|outer| Some(derive_inner(&self.private(outer).ok()?)));
+        let found = derived.find(|private| public_half(private) == Some(inner));
+        found.ok_or_else(|| io_error("find a key in", &self.0)(io::ErrorKind::NotFound.into()))
     }
 
     /// Deletes a key.

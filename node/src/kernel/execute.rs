@@ -123,7 +123,7 @@ impl<'a> Run<'a> {
             Object::Accelerator(accelerator) => self.put_accelerator(accelerator),
             Object::Shortcut(shortcut) => self.put_shortcut(shortcut),
             Object::WireGuard(device) => self.put_wireguard(from, device),
-            Object::WireGuardPeer(peer) => self.put_peer(peer),
+            Object::WireGuardPeer(peer) => self.put_peer(from, peer),
             Object::TunnelRoute(route) => self.put_tunnel_route(route),
             Object::Flood(flood) => self.put_flood(flood),
             // Already sent in batches by `all`.

@@ -279,9 +279,9 @@ pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan) ->
     make(netlink, link.port(tunnel.port).learning(tunnel.learning).proxy(tunnel.proxy).build())
 }
 
-/// `ip link add NAME netns OURS type wireguard`. The device's UDP socket stays in the host's namespace.
-pub(super) fn add_wireguard(host: &mut Netlink, overlay: RawFd, name: &str) -> Result<(), Refusal> {
-    make(host, LinkWireguard::new(name).setns_by_fd(overlay).build())
+/// `ip link add NAME netns OURS type wireguard`. The device's UDP socket stays in the namespace of the request.
+pub(super) fn add_wireguard(netlink: &mut Netlink, overlay: RawFd, name: &str) -> Result<(), Refusal> {
+    make(netlink, LinkWireguard::new(name).setns_by_fd(overlay).build())
 }
 
 /// `ip link add PORT mtu N type veth peer name NAME netns SANDBOX address MAC mtu N`

@@ -223,9 +223,13 @@ impl Linux {
         netns::remove(&self.path())
     }
 
-    pub(super) fn add_wireguard(&mut self, name: &str) -> Result<(), KernelError> {
+    pub(super) fn add_wireguard(&mut self, slot: Slot) -> Result<(), KernelError> {
+        let name = device_name(slot);
         let overlay = self.overlay()?.file.as_raw_fd();
-        link::add_wireguard(&mut self.host, overlay, name).map_err(|refusal| match refusal.errno {
+        // The socket of an inner device then has no way out but the outer tunnels.
+        let netlink = if slot.is_inner() { &mut self.overlay()?.netlink } else { &mut self.host };
+
+        link::add_wireguard(netlink, overlay, name).map_err(|refusal| match refusal.errno {
             libc::EOPNOTSUPP => KernelError::NoWireGuard,
             _ => KernelError::netlink(format!("create WireGuard device {name}"))(refusal),
         })

@@ -32,6 +32,7 @@ mod placed;
 mod ports;
 mod privileges;
 mod probe;
+pub(crate) mod relay;
 mod return_path;
 mod socket;
 mod sysctl;

@@ -143,7 +143,7 @@ impl<'a> Collector<'a> {
         let routes = address::list_routes(&mut overlay.netlink, None)
             .map_err(KernelError::netlink("list the routes in our namespace"))?;
 
-        for (slot, Link { index, mtu, up, .. }) in std::mem::take(&mut self.devices) {
+        for (slot, Link { index, name, mtu, up, .. }) in std::mem::take(&mut self.devices) {
             let device = socket.device(slot)?;
             self.insert(Object::WireGuard(WireGuard { slot, key: device.key, port: device.port, mtu, up }));
 
@@ -161,9 +161,12 @@ impl<'a> Collector<'a> {
             }
 
             let ours = routes.iter().filter(|route| route.ours && route.index == Some(index));
-            for to in ours.filter_map(|route| route.destination) {
+            for to in ours.filter_map(|route| route.destination).filter(|to| to.prefix_len() == to.max_prefix_len()) {
                 self.insert(Object::TunnelRoute(TunnelRoute { to: to.addr(), slot }));
             }
+
+            let device = Interfaces::from([(index, OwnInterface { name, endpoint: None })]);
+            self.add_subnet_routes(&Place::Overlay, &device, &routes);
         }
         Ok(())
     }

@@ -107,6 +107,7 @@ pub(super) const NFTA_EXPR_DATA: u16 = 2;
 pub(super) const NFTA_IMMEDIATE_DATA: u16 = 2;
 
 pub(super) const NFTA_COUNTER_PACKETS: u16 = 2;
+pub(super) const NFTA_COUNTER_BYTES: u16 = 1;
 
 pub(super) const NFTA_OBJ_NAME: u16 = 2;
 pub(super) const NFTA_OBJ_TYPE: u16 = 3;

@@ -29,6 +29,7 @@ use pontoon_rules::dataplane::object::{WireGuardPeer, device_name};
 use pontoon_rules::dataplane::wireguard::{PeerSession, TunnelTest};
 use pontoon_store::model::encryption::{Slot, TunnelKey};
 use pontoon_store::model::time::Timestamp;
+use pontoon_store::rt::wall_clock;
 use zeroize::{Zeroize, Zeroizing};
 
 use super::error::{KernelError, Refusal};
@@ -84,10 +85,10 @@ pub fn has_wireguard() -> bool {
 pub fn tunnel_sessions(names: &KernelNames) -> Result<TunnelTest, KernelError> {
     let socket = in_overlay(names, || WireGuardSocket::open().map_err(io::Error::other))?;
 
-    let mut tunnels = TunnelTest::default();
-    for slot in [Slot::First, Slot::Second] {
+    let mut tunnels = TunnelTest { time: wall_clock(), ..TunnelTest::default() };
+    for slot in Slot::ALL {
         let device = socket.device(slot)?;
-        tunnels.keys.extend(device.key.map(|key| (slot, key)));
+        tunnels.keys.extend(device.key.filter(|_| !slot.is_inner()).map(|key| (slot, key)));
         tunnels.sessions.extend(device.peers.into_iter().map(|(key, seen)| ((slot, key), seen.session)));
     }
     Ok(tunnels)
@@ -148,13 +149,19 @@ impl WireGuardSocket {
 
     /// `wg set DEVICE peer KEY endpoint ADDRESS:PORT persistent-keepalive SECONDS allowed-ips ADDRESS`. An existing
     /// peer keeps its session.
-    pub(super) fn set_peer(&self, peer: &WireGuardPeer) -> Result<(), Refusal> {
+    pub(super) fn set_peer(&self, old: Option<&WireGuardPeer>, peer: &WireGuardPeer) -> Result<(), Refusal> {
+        // The peer may have roamed from an unchanged endpoint.
+        let endpoint = peer.endpoint.filter(|_| old.is_none_or(|old| old.endpoint != peer.endpoint));
+        // A replacement drops the peer's packets for a moment.
+        let replaces = old.is_none_or(|old| !old.allowed.is_subset(&peer.allowed));
+
         let settings = [
-            PeerAttribute::PersistentKeepalive(peer.keepalive),
-            PeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps),
-            PeerAttribute::AllowedIps(peer.allowed.iter().map(allowed_ip).collect()),
+            endpoint.map(PeerAttribute::Endpoint),
+            Some(PeerAttribute::PersistentKeepalive(peer.keepalive)),
+            replaces.then_some(PeerAttribute::Flags(WireguardPeerFlags::ReplaceAllowedIps)),
+            Some(PeerAttribute::AllowedIps(peer.allowed.iter().map(allowed_ip).collect())),
         ];
-        self.change_peer(peer, peer.endpoint.map(PeerAttribute::Endpoint).into_iter().chain(settings))
+        self.change_peer(peer, settings.into_iter().flatten())
     }
 
     /// `wg set DEVICE peer KEY remove`

@@ -33,6 +33,7 @@ use self::endpoints::local::{LocalEndpoints, View};
 use self::endpoints::reverted::RevertedChanges;
 pub use self::endpoints::{attach, journal};
 use self::monitors::clock::ClockComparison;
+use self::monitors::relay::ChosenPaths;
 use crate::error::DaemonError;
 use crate::identity::Membership;
 use crate::kernel::Linux;
@@ -108,6 +109,7 @@ impl Member {
         store: Store,
         carried: CarriedState,
         reconciler: Reconciler,
+        paths: Arc<ChosenPaths>,
         stop: CancellationToken,
     ) -> Self {
         Self {
@@ -121,7 +123,7 @@ impl Member {
             repairs: Mutex::default(),
             reverted: ThreadSafe::new(carried.reverted),
             events: ThreadSafe::new(carried.events),
-            monitors: ThreadSafe::new(monitors::Monitors::default()),
+            monitors: ThreadSafe::new(monitors::Monitors { relay: paths, ..monitors::Monitors::default() }),
             has_caught_up: AtomicBool::new(false),
             stop,
             background: ThreadSafe::new(Mutex::new(None)),

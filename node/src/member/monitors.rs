@@ -9,6 +9,7 @@ pub(crate) mod lost;
 pub(crate) mod nat;
 pub(crate) mod path_mtu;
 pub(crate) mod probe;
+pub(crate) mod relay;
 pub(crate) mod report;
 pub(crate) mod returns;
 pub(crate) mod switching;
@@ -16,6 +17,7 @@ pub(crate) mod tunnel_name;
 pub(crate) mod tunnels;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pontoon_proto::v1::NamespaceTrace;
@@ -31,11 +33,13 @@ pub(crate) struct Monitors {
     /// Places that lose the packets of the tunnels.
     pub(crate) losses: losses::KnownLosses,
     /// Outages of the other hosts.
-    hosts: hosts::Hosts,
+    pub(super) hosts: hosts::Hosts,
     /// Warnings about hosts that still run the cluster from before a recovery, by name.
     pub(crate) returned: Mutex<BTreeMap<String, Finding>>,
     /// Results of the VXLAN probes and of the MTU probes.
     pub(crate) probes: probe::PlainProbes,
+    /// Chosen paths of the tunnels. The reconcile loop shares the value.
+    pub(crate) relay: Arc<relay::ChosenPaths>,
     /// Running traces, by tag. A trace sends its result to the sender that it receives.
     pub(crate) traces: Mutex<BTreeMap<u32, Sender<Sender<Vec<NamespaceTrace>>>>>,
     /// Results of the tests of the tunnels.

@@ -107,10 +107,11 @@ impl<K: Kernel> PassState<K> {
     /// Returns the inputs of the current state; `None` while this node is not a member.
     fn derive_inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
         let service_facts = source.service_facts();
+        let paths = source.path_choices();
         source.with_state(|state, ending| {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
-            usable.then(|| Inputs::with_own_facts(state, me, &self.names, (facts, &service_facts), ending))
+            usable.then(|| Inputs::with_paths(state, me, &self.names, (facts, &service_facts), ending, &paths))
         })
     }
 

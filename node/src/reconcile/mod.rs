@@ -26,6 +26,7 @@ use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::dataplane::relay::PathChoices;
 use pontoon_rules::reconcile::inputs::Difference;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::encryption::Transport;
@@ -73,6 +74,11 @@ pub trait StateSource: Send + Sync + 'static {
 
     /// Returns the facts about services that the state lacks. A change of these facts needs a requested pass.
     fn service_facts(&self) -> Arc<ContainerFacts> {
+        Arc::default()
+    }
+
+    /// Returns this node's choices for the paths of the tunnels. A change of the choices needs a requested pass.
+    fn path_choices(&self) -> Arc<PathChoices> {
         Arc::default()
     }
 

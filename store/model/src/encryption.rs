@@ -53,13 +53,49 @@ impl fmt::Display for TunnelKey {
     }
 }
 
-/// One of the two WireGuard devices of a node. Each key rotation switches all nodes to the other slot.
+/// UDP ports of the inner devices. The ports exist only in the daemon's own namespace.
+pub const INNER_PORTS: [u16; 2] = [51871, 51872];
+
+/// A WireGuard device of a node. Each key rotation switches all nodes between the first and the second slot. These two
+/// are the *outer* devices. An *inner* device sends through the tunnels of its outer device, by way of a relay.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Slot {
     /// The device on the node's tunnel port.
     First,
     /// The device on the next port.
     Second,
+    /// The inner device of the first slot.
+    FirstInner,
+    /// The inner device of the second slot.
+    SecondInner,
+}
+
+impl Slot {
+    /// All slots.
+    pub const ALL: [Self; 4] = [Self::First, Self::Second, Self::FirstInner, Self::SecondInner];
+
+    /// Returns the outer device of the pair to which this device belongs.
+    #[must_use]
+    pub fn outer(self) -> Self {
+        match self {
+            Self::First | Self::FirstInner => Self::First,
+            Self::Second | Self::SecondInner => Self::Second,
+        }
+    }
+
+    /// Returns the inner device of the pair to which this device belongs.
+    #[must_use]
+    pub fn inner(self) -> Self {
+        match self {
+            Self::First | Self::FirstInner => Self::FirstInner,
+            Self::Second | Self::SecondInner => Self::SecondInner,
+        }
+    }
+
+    /// Returns whether this device is an inner device.
+    pub fn is_inner(self) -> bool {
+        self == self.inner()
+    }
 }
 
 /// A node's end of the tunnels.
@@ -75,6 +111,11 @@ pub struct Tunnel {
     pub port: u16,
     /// Address at which the other nodes reach the ports. `None`: the data address.
     pub public_addr: Option<IpAddr>,
+    /// Public key of the inner device. With the same key on both devices, a relay could replay a handshake to the outer
+    /// device. `None`: the node takes no part in relays.
+    pub inner_key: Option<TunnelKey>,
+    /// Public key that replaces `inner_key`, together with `next_key`.
+    pub next_inner_key: Option<TunnelKey>,
 }
 
 impl Tunnel {
@@ -86,7 +127,7 @@ impl Tunnel {
 
     /// Returns the UDP port of a slot.
     pub fn port_of(&self, slot: Slot) -> u16 {
-        self.port.saturating_add(slot as u16)
+        if slot.is_inner() { INNER_PORTS[slot.outer() as usize] } else { self.port.saturating_add(slot as u16) }
     }
 
     /// Returns the current key and the next key.
@@ -114,7 +155,7 @@ impl Rotations {
         if self.generation.is_multiple_of(2) { (Slot::Second, Slot::First) } else { (Slot::First, Slot::Second) }
     }
 
-    /// Returns the WireGuard devices that each node has now.
+    /// Returns the outer devices that each node has now.
     pub fn slots(&self) -> Devices<Slot> {
         let (old, new) = self.old_and_new();
         Devices::of(self.switch.as_ref(), old, new)
@@ -122,7 +163,11 @@ impl Rotations {
 
     /// Returns the key of a node's device in a slot.
     pub fn key_of(&self, tunnel: &Tunnel, slot: Slot) -> TunnelKey {
-        tunnel.next_key.filter(|_| slot == self.old_and_new().1).unwrap_or(tunnel.key)
+        let (current, next) = match tunnel.inner_key {
+            Some(inner_key) if slot.is_inner() => (inner_key, tunnel.next_inner_key),
+            _ => (tunnel.key, tunnel.next_key),
+        };
+        next.filter(|_| slot.outer() == self.old_and_new().1).unwrap_or(current)
     }
 }
 
@@ -178,9 +223,9 @@ impl State {
         node.behind_nat && !self.has_level(RELAYS)
     }
 
-    /// Returns whether the nodes need their tunnels.
+    /// Returns whether the nodes need their tunnels. Across NAT, the paths are then ready before the first network.
     pub fn uses_tunnels(&self) -> bool {
-        self.encryption() != Encryption::Off || self.has_network_with(Transport::Encrypted)
+        self.encryption() != Encryption::Off || self.has_network_with(Transport::Encrypted) || self.has_level(RELAYS) && self.tunnels().any(|(node, _)| node.behind_nat)
     }
 
     /// Returns whether the hosts must exchange plain VXLAN packets.

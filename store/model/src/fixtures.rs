@@ -150,7 +150,15 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
 
 /// Returns the tunnel of node `nN`.
 pub fn tunnel(n: u8) -> Tunnel {
-    Tunnel { number: n.into(), key: TunnelKey([n; 32]), next_key: None, port: 51871, public_addr: None }
+    Tunnel {
+        number: n.into(),
+        key: TunnelKey([n; 32]),
+        next_key: None,
+        port: 51871,
+        public_addr: None,
+        inner_key: None,
+        next_inner_key: None,
+    }
 }
 
 /// Returns a change of a network that keeps all settings.

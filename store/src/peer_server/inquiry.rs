@@ -78,7 +78,8 @@ impl StoreSlot {
 
     async fn call(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, Status> {
         let store = self.any()?;
-        if node == store.node() {
+        let me = store.node();
+        if node == me {
             return self.responder.answer(request).await;
         }
         if let Some(answer) = self.reverse.ask(node, &request) {
@@ -86,7 +87,7 @@ impl StoreSlot {
         }
 
         let is_relayed = self.relayed.read().contains(&node);
-        let hops = first_hops(&store.state(), store.node(), node, is_relayed);
+        let hops = first_hops(&store.state(), me, node, is_relayed);
         let mut hop = match hops.as_slice() {
             [] => return Err(not_connected()),
             [only] => Hop::to(&store, *only)?,

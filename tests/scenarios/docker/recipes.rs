@@ -283,6 +283,24 @@ fn keepalived_and_mdns() -> Result<()> {
 }
 
 #[test]
+fn over_an_existing_vpn() -> Result<()> {
+    let text = read("recipes/vpn.md")?;
+    on_hosts(2, &text, |cluster| {
+        let [first, second] = [0, 1].map(|host| &cluster.hosts()[host].netns);
+        first.ip(&format!("link add tailscale0 type veth peer name tailscale0 netns {}", second.name()))?;
+        for (host, number) in [(first, 1), (second, 2)] {
+            host.ip("link set tailscale0 mtu 1280 up")?;
+            host.ip(&format!("addr add 100.100.0.{number}/32 dev tailscale0"))?;
+            host.ip("route add 100.64.0.0/10 dev tailscale0 table 52")?;
+            host.ip("rule add lookup 52")?;
+        }
+
+        cluster.drop_between(&[(0, 1), (1, 0)])?;
+        Reader::new(cluster)?.follow(&text)
+    })
+}
+
+#[test]
 fn nginx_in_front_of_other_hosts() -> Result<()> {
     follow("recipes/proxy.md", |_| Ok(()))
 }

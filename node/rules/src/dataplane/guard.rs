@@ -16,11 +16,13 @@ mod text;
 
 use std::net::IpAddr;
 
+use pontoon_model::encryption::INNER_PORTS;
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::Network;
 
 use super::nft::{self, Elements, Family, Table, Type, Value};
 use super::object::Place;
+use super::relay::{RELAYED_COUNTER, TRANSIT_RANGE};
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 
 /// Cure for a host that cannot load the table.
@@ -150,16 +152,27 @@ pub fn table(with_targets: bool) -> Table {
 /// Returns the table that lets only packets from the tunnels reach the namespace's sockets, and routes no packet into a
 /// tunnel. Otherwise a container could reach the socket of the encrypted VXLAN devices, and so any encrypted network.
 /// The guard table cannot prevent this: frames to the MAC of LLDP pass no hook of a bridge.
+///
+/// Only packets between transit addresses pass from tunnel to tunnel. Their later fragments have no ports, so the
+/// receiver limits them: they reach only the inner devices, and never the socket of VXLAN.
 pub fn socket_table() -> Table {
-    let rules = r#"    chain input {
+    let [first_port, second_port] = INNER_PORTS;
+    let transit = format!("ip saddr {TRANSIT_RANGE} ip daddr {TRANSIT_RANGE}");
+    let rules = format!(
+        r#"    counter {RELAYED_COUNTER} {{ }}
+    chain input {{
         type filter hook input priority -300; policy drop;
-        iifname "pontoon_wg*" accept
-    }
-    chain forward {
+        iifname "pontoon_wg*" ip saddr != {TRANSIT_RANGE} accept
+        iifname "pontoon_wg*" udp dport {first_port}-{second_port} accept
+        iifname "pontoon_wg*" ip protocol icmp accept
+    }}
+    chain forward {{
         type filter hook forward priority -300; policy accept;
+        iifname "pontoon_wg*" oifname "pontoon_wg*" {transit} counter name {RELAYED_COUNTER} accept
         oifname "pontoon_wg*" drop
-    }"#;
-    Table::new(Place::Overlay, Family::Inet, "socket guard", Vec::new(), rules.to_owned())
+    }}"#
+    );
+    Table::new(Place::Overlay, Family::Inet, "socket guard", Vec::new(), rules)
 }
 
 /// Returns whether the containers of a network may send router advertisements and DHCP replies.

@@ -615,7 +615,8 @@ impl Object {
                 Scope::Tunnel(*slot)
             }
             Self::WireGuardPeer(peer) => Scope::Tunnel(peer.slot),
-            Self::Address(Address { place: Place::Overlay, ifname, .. }) => {
+            Self::Address(Address { place: Place::Overlay, ifname, .. })
+            | Self::SubnetRoute(SubnetRoute { place: Place::Overlay, ifname, .. }) => {
                 slot_named(ifname).map_or(Scope::Egress, Scope::Tunnel)
             }
             // An address or a route without an endpoint belongs to the gateway bridge.

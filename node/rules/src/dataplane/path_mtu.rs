@@ -4,10 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::command::PATHS;
+use pontoon_model::encryption::TUNNEL_OVERHEAD;
 use pontoon_model::id::NodeId;
-use pontoon_model::object::{Node, NodeState};
+use pontoon_model::object::{Family, Node, NodeState};
 use pontoon_model::state::State;
 
+use super::relay::Mesh;
+use super::wireguard;
 use crate::cluster::local::sharing_nodes;
 
 /// Smallest size of a probe, in bytes. Every host accepts this size (RFC 791).
@@ -21,11 +24,11 @@ const PARTS: u32 = 16;
 pub struct Path {
     /// The other node.
     pub peer: NodeId,
-    /// Data address of this node.
+    /// Data address of this node, or its address inside the tunnels.
     pub from: IpAddr,
-    /// Data address of the other node.
+    /// Data address of the other node, or its address inside the tunnels.
     pub to: IpAddr,
-    /// Smaller underlay MTU of the two nodes, in bytes.
+    /// Size of the largest probe on the underlay, in bytes: at most the smaller underlay MTU of the two nodes.
     pub full: u32,
 }
 
@@ -38,8 +41,40 @@ pub fn paths(state: &State, me: NodeId) -> BTreeSet<Path> {
         return BTreeSet::new();
     }
 
-    let peers: BTreeSet<NodeId> = sharing_nodes(state, me).chain(node.path_mtus.keys().copied()).collect();
-    peers.into_iter().filter(|peer| *peer != me).filter_map(|peer| path_to(state, node, peer)).collect()
+    peers(state, node).into_iter().filter_map(|peer| path_to(state, node, peer)).collect()
+}
+
+fn peers(state: &State, node: &Node) -> BTreeSet<NodeId> {
+    sharing_nodes(state, node.id).chain(node.path_mtus.keys().copied()).filter(|peer| *peer != node.id).collect()
+}
+
+/// As [`paths`], but returns the paths that cross NAT. Only the tunnels carry their probes. `relayed`: the relay to each
+/// node without a direct tunnel.
+pub fn tunnel_paths(state: &State, me: NodeId, relayed: &BTreeMap<NodeId, NodeId>) -> BTreeSet<Path> {
+    let (Some(node), Some(own)) = (state.nodes.get(&me), wireguard::own(state, me)) else { return BTreeSet::new() };
+    let mesh = Mesh::of(state, me);
+    let device_mtu = wireguard::device_mtu(state);
+
+    let path_to = |peer: NodeId| {
+        let largest = device_mtu + tunnel_overhead(state, me, peer)?;
+        let other = state.nodes.get(&peer).filter(|other| other.state == NodeState::Ready)?;
+        let full = node.underlay_mtu?.min(other.underlay_mtu?).min(largest);
+
+        // The inner device would fragment the probes, and the transit addresses avoid that device.
+        let transit = |mesh: &Mesh, node| Some(mesh.transit(mesh.slots[0], relayed.get(&peer).copied(), node)?.addr());
+        Some(match &mesh {
+            Some(mesh) => Path { peer, from: transit(mesh, me)?, to: transit(mesh, peer)?, full },
+            None => Path { peer, from: own.address(), to: other.tunnel?.address(), full },
+        })
+    };
+    peers(state, node).into_iter().filter_map(path_to).collect()
+}
+
+/// Returns the number of bytes that the tunnel adds to a probe between two nodes. `None`: the probes need no tunnel.
+pub fn tunnel_overhead(state: &State, me: NodeId, peer: NodeId) -> Option<u32> {
+    let is_direct = [me, peer].iter().all(|id| state.nodes.get(id).is_none_or(Node::is_direct));
+    // The difference between the VXLAN overheads is the larger header of an underlay with IPv6.
+    (!is_direct).then(|| TUNNEL_OVERHEAD + state.vxlan_overhead() - Family::V4.vxlan_overhead())
 }
 
 /// Returns the path from a node to a peer. `None`: the peer cannot be probed, or an underlay MTU is unknown.
@@ -91,9 +126,12 @@ pub fn report(state: &State, me: NodeId, results: &[(Path, Option<u32>)]) -> Opt
 
     for (path, result) in results {
         let Some(mtu) = *result else { continue };
+        // A tunnel's device shrinks with the networks, and its probes then cannot show that the path has grown.
+        let is_inconclusive = tunnel_overhead(state, me, path.peer).is_some() && narrow.get(&path.peer) >= Some(&mtu);
+
         if mtu < path.full {
             narrow.insert(path.peer, mtu);
-        } else {
+        } else if !is_inconclusive {
             narrow.remove(&path.peer);
         }
     }

@@ -169,6 +169,21 @@ pub fn of_disk(node: &str, shortage: Option<String>) -> Event {
     Event { node: node.to_owned(), ..event }
 }
 
+/// Returns the event of a tunnel that has changed to a relay, or to the direct path. `None`: a node was removed.
+pub fn of_route(state: &State, from: NodeId, to: NodeId, relay: Option<NodeId>) -> Option<Event> {
+    let name = |id: NodeId| Some(state.nodes.get(&id)?.name.clone());
+    let node = name(from)?;
+    let peer = name(to)?;
+
+    let event = match relay {
+        Some(relay) => {
+            event("path", "relay", Level::Ok, format!("the path from {node} to {peer} goes through {}", name(relay)?))
+        }
+        None => event("path", "direct", Level::Ok, format!("the path from {node} to {peer} is direct")),
+    };
+    Some(Event { node, peer, ..event })
+}
+
 fn event(kind: &str, action: &str, level: Level, text: String) -> Event {
     Event { r#type: kind.to_owned(), action: action.to_owned(), level: level.into(), text, ..Event::default() }
 }

@@ -83,6 +83,8 @@ pub struct Measurements {
     pub tunnels: Replies,
     /// Path MTU to each peer that shares a network, in bytes.
     pub mtus: BTreeMap<NodeId, u32>,
+    /// Relay to each peer without a direct tunnel.
+    pub relays: BTreeMap<NodeId, NodeId>,
 }
 
 /// Returns the paths from this node. Needs no leader.
@@ -121,6 +123,7 @@ fn own_path(reach: &Reach<'_>, measured: &Measurements, to: &Node, encrypted: bo
         state: state.into(),
         round_trip_us: time.filter(|_| works(state)).and_then(|time| time.as_micros().try_into().ok()),
         mtu: narrow.or(measured.mtus.get(&to.id)).copied().filter(|_| works(state)),
+        relay: measured.relays.get(&to.id).filter(|_| encrypted && works(state)).map_or(0, |relay| relay.0),
     }
 }
 
@@ -164,6 +167,7 @@ pub fn table(state: &State, mut paths: Vec<HostPath>) -> (Vec<HostPath>, u64) {
         state: PathState::Narrow.into(),
         round_trip_us: None,
         mtu: Some(mtu),
+        relay: 0,
     }));
 
     paths.sort_by_key(|path| (path.from, path.to, path.encrypted));

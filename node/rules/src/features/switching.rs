@@ -6,12 +6,14 @@ use std::net::IpAddr;
 use pontoon_model::command::ENCRYPTION;
 use pontoon_model::encryption::{ConfirmStep, Transport, Tunnel, TunnelKey};
 use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::level::RELAYS;
 use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::{Network, Node};
 use pontoon_model::state::State;
 use pontoon_model::switch::{Switch, SwitchStep};
 
 use crate::dataplane::object::Scope;
+use crate::dataplane::relay::Mesh;
 use crate::dataplane::wireguard::{TunnelTest, peers};
 
 /// The daemon's options for the tunnels.
@@ -49,7 +51,15 @@ impl KeyChore {
     ) -> Result<Option<Tunnel>, E> {
         Ok(match self {
             Self::Delete(_) => None,
-            Self::Create(next_key) => Some(Tunnel { number: 0, key: create()?, next_key, port, public_addr }),
+            Self::Create(next_key) => Some(Tunnel {
+                number: 0,
+                key: create()?,
+                next_key,
+                port,
+                public_addr,
+                inner_key: None,
+                next_inner_key: None,
+            }),
             Self::CreateNext(tunnel) => Some(Tunnel { next_key: Some(create()?), ..tunnel }),
             Self::Report(tunnel) => Some(tunnel),
         })
@@ -81,6 +91,12 @@ pub fn key_chore(state: &State, me: NodeId, held: &BTreeSet<TunnelKey>, options:
 
     let wanted = Tunnel { port: options.port, public_addr: options.public_addr, ..known };
     (wanted != known).then_some(KeyChore::Report(wanted))
+}
+
+/// Returns the report that adds the inner keys to a tunnel from before the feature level of the relays.
+pub fn inner_key_chore(state: &State, me: NodeId) -> Option<KeyChore> {
+    let known = state.nodes.get(&me)?.tunnel?;
+    (known.inner_key.is_none() && state.has_level(RELAYS)).then_some(KeyChore::Report(known))
 }
 
 /// Returns whether the other nodes could have encrypted a network of node `me` since this state. A node that returns
@@ -148,9 +164,10 @@ fn proof(state: &State, me: NodeId, network: Option<&Network>, switch: &Switch) 
     let Some(network) = network else { return Proof::Handshakes };
     let mut others = &state.nodes_of_network(network.id) - &switch.skipped;
 
-    // Two nodes behind NAT may have no path at all.
+    // Without a relay, two nodes behind NAT may have no path at all.
+    let has_relay = network.encrypted && Mesh::of(state, me).is_some_and(|mesh| !mesh.relays.is_empty());
     let behind_nat = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.behind_nat);
-    others.retain(|other| *other != me && !(behind_nat(&me) && behind_nat(other)));
+    others.retain(|other| *other != me && (has_relay || !(behind_nat(&me) && behind_nat(other))));
 
     if network.encrypted { Proof::Tunnels(others) } else { Proof::Plain(others) }
 }
@@ -165,11 +182,11 @@ pub fn missing_handshakes<'a>(state: &'a State, me: NodeId, tunnels: &TunnelTest
 
     let mut missing = Vec::new();
     for (node, tunnel) in peers(state, me) {
-        let old_session = tunnels.session(cluster, slots.sending, tunnel);
+        let old_session = tunnels.chosen_session(cluster, slots.sending, node.id, tunnel);
         let is_reached = tunnels.answered.contains(&node.id) || old_session.is_live(tunnels.time);
         let is_needed = is_reached && !switch.skipped.contains(&node.id);
 
-        if is_needed && tunnels.session(cluster, new_slot, tunnel).handshake.is_none() {
+        if is_needed && tunnels.chosen_session(cluster, new_slot, node.id, tunnel).handshake.is_none() {
             missing.push((node, tunnel.port_of(new_slot)));
         }
     }

@@ -6,7 +6,7 @@
 //!
 //! A pass of the reconcile loop makes two calls:
 //!
-//! 1. [`Inputs::with_own_facts`] derives the inputs of all scopes.
+//! 1. [`Inputs::with_paths`] derives the inputs of all scopes.
 //! 2. [`Inputs::plan`] selects the changed and the marked scopes, derives their objects, observes the same part of the
 //!    kernel, and returns the steps.
 //!
@@ -49,6 +49,7 @@ use crate::dataplane::naming::KernelNames;
 use crate::dataplane::nft::Elements;
 use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
 use crate::dataplane::observed::HostFacts;
+use crate::dataplane::relay::PathChoices;
 use crate::dataplane::{egress, fast_path};
 use crate::features::services::client::Client;
 
@@ -135,8 +136,20 @@ impl Inputs {
         state: &State,
         me: NodeId,
         names: &KernelNames,
+        facts: (&HostFacts, &ContainerFacts),
+        ending: &BTreeSet<EndpointId>,
+    ) -> Self {
+        Self::with_paths(state, me, names, facts, ending, &PathChoices::new())
+    }
+
+    /// Derives the inputs like [`Self::with_own_facts`], with this node's choices for the paths of the tunnels.
+    pub fn with_paths(
+        state: &State,
+        me: NodeId,
+        names: &KernelNames,
         (facts, service_facts): (&HostFacts, &ContainerFacts),
         ending: &BTreeSet<EndpointId>,
+        paths: &PathChoices,
     ) -> Self {
         let host = Desired { index: state.applied_index, ..Desired::default() };
         let mut inputs = Self { names: names.clone(), host, ending: ending.clone(), ..Self::default() };
@@ -159,7 +172,7 @@ impl Inputs {
         // The gateway bridge belongs to the host, and the interfaces on the bridge belong to their endpoints.
         let egress = egress::interfaces(state, node, facts);
 
-        tunnels::add(&mut inputs.host, state, cluster, node);
+        inputs.host.add(tunnels::objects(&site, paths));
         let mut host_part = host::objects(&site, &egress);
 
         inputs.networks = network::objects(&site);

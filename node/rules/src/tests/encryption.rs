@@ -203,6 +203,8 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     let (mut state, key) = (rotating(SwitchStep::Adding), |n| fixtures::tunnel(n).key);
     let session = PeerSession { handshake: Some(Timestamp(0)), ..PeerSession::default() };
     let mut look = TunnelTest {
+        relays: BTreeMap::new(),
+        relayed_bytes: 0,
         time: Timestamp(180_000),
         answered: [NodeId(2)].into(),
         keys: [(Slot::First, key(1)), (Slot::Second, key(9))].into(),

@@ -198,6 +198,8 @@ struct PathPlan {
     port: u16,
     /// Data address of this host.
     underlay: HostAddress,
+    /// Name of the relay. Empty: the path is direct.
+    relay: String,
 }
 
 /// Transport of the probes between two hosts.
@@ -232,7 +234,11 @@ impl PathPlan {
 
         let overhead = state.overhead_of(network);
         let sizes = sizes_up_to(network.mtu + overhead, &[]).into_iter().map(|size| size - overhead).collect();
-        Some(Self { carrier, sizes, port, underlay })
+
+        let relay =
+            member.monitors.relay.relayed().remove(&peer.node).filter(|_| matches!(carrier, Carrier::Tunnel(_)));
+        let relay = relay.and_then(|id| state.nodes.get(&id)).map(|node| node.name.clone()).unwrap_or_default();
+        Some(Self { carrier, sizes, port, underlay, relay })
     }
 
     /// Sends the probes. If nothing arrives from the other host, the result has the command that opens the port.
@@ -254,6 +260,6 @@ impl PathPlan {
 
         let port = Port { number: self.port, protocol: Protocol::Udp };
         let opening = if hears { String::new() } else { kernel::filters().open(port, &self.underlay) };
-        Some(v1::PathTest { largest, hears, port: self.port.into(), opening })
+        Some(v1::PathTest { largest, hears, port: self.port.into(), opening, relay: self.relay.clone() })
     }
 }

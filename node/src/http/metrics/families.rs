@@ -334,6 +334,11 @@ impl MetricFamilies {
         self.counters("pontoon_tunnel_received_bytes", "Bytes from the node's tunnel", received);
         let sent = tunnel_samples(data_plane, |tunnel| tunnel.sent_bytes);
         self.counters("pontoon_tunnel_sent_bytes", "Bytes into the node's tunnel", sent);
+
+        let relayed = data_plane.tunnels.iter().filter(|tunnel| !tunnel.relay.is_empty());
+        let relayed = relayed.map(|tunnel| (vec![("node", tunnel.node.clone()), ("through", tunnel.relay.clone())], 1));
+        self.gauges("pontoon_tunnel_relayed", "1 for each tunnel that passes a relay", relayed);
+        self.counter("pontoon_relayed_bytes", "Bytes that this node has relayed for others", data_plane.relayed_bytes);
     }
 
     fn services(&mut self, services: &[v1::ServiceView]) {

@@ -34,7 +34,7 @@ fn member(id: u64, state: v1::NodeState, matched_index: u64) -> v1::Member {
 }
 
 fn tunnel(from: u64, to: u64, state: v1::PathState) -> v1::HostPath {
-    v1::HostPath { from, to, encrypted: true, state: state.into(), round_trip_us: Some(500), mtu: Some(1400) }
+    v1::HostPath { from, to, encrypted: true, state: state.into(), round_trip_us: Some(500), mtu: Some(1400), relay: 0 }
 }
 
 /// Returns a state with three endpoints, and with an active, a cooling and a free lease.
@@ -76,7 +76,7 @@ fn three_nodes() -> MetricsData {
         forged: [("arp".to_owned(), 7)].into(),
         failures: vec!["a step".into()],
         reclaimed: 3,
-        tunnels: vec![v1::TunnelStatus { node: "host2".into(), ..Default::default() }],
+        tunnels: vec![v1::TunnelStatus { node: "host2".into(), relay: "host3".into(), ..Default::default() }],
         ..Default::default()
     };
     let log_sync_seconds = Histogram::new([0.001, 0.01]);

@@ -85,7 +85,15 @@ fn snapshot(state: &State) -> Snapshot {
             _ if (from, to) == (ids[1], ids[ids.len() / 2]) => v1::PathState::Broken,
             _ => v1::PathState::Ok,
         };
-        v1::HostPath { from, to, encrypted: false, state: state.into(), round_trip_us: Some(310), mtu: Some(1500) }
+        v1::HostPath {
+            from,
+            to,
+            encrypted: false,
+            state: state.into(),
+            round_trip_us: Some(310),
+            mtu: Some(1500),
+            relay: 0,
+        }
     });
     let summary = format!("{} of {} nodes are ready", ids.len() - 1, ids.len());
     let status = v1::StatusResponse {

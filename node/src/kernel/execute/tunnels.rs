@@ -1,6 +1,7 @@
 //! Steps for the tunnels: WireGuard devices, peers and routes.
 
 use pontoon_rules::dataplane::object::{Object, Place, TunnelRoute, WireGuard, WireGuardPeer, device_name};
+use pontoon_store::model::object::Family;
 
 use super::{Outcome, Run, absent_is_fine};
 use crate::kernel::error::{KernelError, Refusal};
@@ -23,9 +24,10 @@ impl Run<'_> {
             let (Some(folder), Some(key)) = (&self.linux.tunnel_folder, device.key) else {
                 return Err(KernelError::Impossible(format!("{name} has no key")));
             };
-            let private = folder.private(key).map_err(|error| KernelError::Impossible(error.to_string()))?;
+            let private = if device.slot.is_inner() { folder.inner_private(key) } else { folder.private(key) };
+            let private = private.map_err(|error| KernelError::Impossible(error.to_string()))?;
 
-            self.linux.add_wireguard(name)?;
+            self.linux.add_wireguard(device.slot)?;
             self.linux.unthreaded.remove(&device.slot);
             self.wireguard()?
                 .set_key(device.slot, &private, device.port)
@@ -34,6 +36,9 @@ impl Run<'_> {
 
         // During a rotation, packets arrive on the device without the route.
         self.linux.overlay()?.enter(|| sysctl::loosen_reverse_path(name))?;
+        // A relay forwards between the peers of its outer device. That device may date from a release without relays.
+        let outer = device_name(device.slot.outer());
+        self.linux.overlay()?.enter(|| sysctl::set_forwarding(Family::V4, outer, true))?;
 
         let settings = Settings { mtu: Some(device.mtu), up: Some(device.up), ..Settings::default() };
         // The kernel binds the UDP port when the device goes up.
@@ -45,8 +50,9 @@ impl Run<'_> {
         }
     }
 
-    pub(super) fn put_peer(&mut self, peer: &WireGuardPeer) -> Result<(), KernelError> {
-        self.wireguard()?.set_peer(peer).map_err(KernelError::netlink(format!("set {peer}")))?;
+    pub(super) fn put_peer(&mut self, from: Option<&Object>, peer: &WireGuardPeer) -> Result<(), KernelError> {
+        let old = if let Some(Object::WireGuardPeer(old)) = from { Some(old.as_ref()) } else { None };
+        self.wireguard()?.set_peer(old, peer).map_err(KernelError::netlink(format!("set {peer}")))?;
         self.linux.endpoints.insert((peer.slot, peer.key), peer.endpoint);
         Ok(())
     }

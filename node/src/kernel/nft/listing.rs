@@ -12,11 +12,11 @@ use super::socket::{Answer, Get, Netfilter, number};
 use crate::kernel::socket::{attribute, attributes};
 use crate::kernel::uapi::{
     NFT_SET_ANONYMOUS, NFT_SET_EVAL, NFTA_CHAIN_HOOK, NFTA_CHAIN_NAME, NFTA_CHAIN_POLICY, NFTA_CHAIN_TYPE,
-    NFTA_COUNTER_PACKETS, NFTA_DATA_VALUE, NFTA_DATA_VERDICT, NFTA_EXPR_DATA, NFTA_OBJ_DATA, NFTA_OBJ_NAME,
-    NFTA_OBJ_TYPE, NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS, NFTA_SET_DATA_LEN, NFTA_SET_DATA_TYPE, NFTA_SET_DESC,
-    NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_EXPR, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_LIST_ELEMENTS, NFTA_SET_FLAGS,
-    NFTA_SET_KEY_LEN, NFTA_SET_KEY_TYPE, NFTA_SET_NAME, NFTA_SET_TIMEOUT, NFTA_TABLE_FLAGS, NFTA_TABLE_NAME,
-    NFTA_VERDICT_CHAIN, NFTA_VERDICT_CODE,
+    NFTA_COUNTER_BYTES, NFTA_COUNTER_PACKETS, NFTA_DATA_VALUE, NFTA_DATA_VERDICT, NFTA_EXPR_DATA, NFTA_OBJ_DATA,
+    NFTA_OBJ_NAME, NFTA_OBJ_TYPE, NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS, NFTA_SET_DATA_LEN, NFTA_SET_DATA_TYPE,
+    NFTA_SET_DESC, NFTA_SET_ELEM_DATA, NFTA_SET_ELEM_EXPR, NFTA_SET_ELEM_KEY, NFTA_SET_ELEM_LIST_ELEMENTS,
+    NFTA_SET_FLAGS, NFTA_SET_KEY_LEN, NFTA_SET_KEY_TYPE, NFTA_SET_NAME, NFTA_SET_TIMEOUT, NFTA_TABLE_FLAGS,
+    NFTA_TABLE_NAME, NFTA_VERDICT_CHAIN, NFTA_VERDICT_CODE,
 };
 
 /// A kind of object in a [`Shape`].
@@ -209,4 +209,12 @@ pub(super) fn counters(socket: &mut Netfilter, family: Family, table: &str) -> i
         counters.insert(object.text(NFTA_OBJ_NAME), number(packets));
     }
     Ok(counters)
+}
+
+/// Returns the bytes of a named counter in the calling thread's namespace: `nft list counter inet TABLE NAME`.
+pub(in crate::kernel) fn counted_bytes(table: &str, name: &str) -> io::Result<u64> {
+    let objects = Netfilter::open()?.list(Get::Object, Family::Inet, table, None)?;
+    let counter = objects.iter().find(|object| object.text(NFTA_OBJ_NAME) == name);
+
+    Ok(counter.and_then(|counter| attribute(counter.bytes(NFTA_OBJ_DATA), NFTA_COUNTER_BYTES)).map_or(0, number))
 }

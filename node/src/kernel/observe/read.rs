@@ -72,7 +72,7 @@ pub(super) fn link_names(names: &KernelNames, keys: &BTreeSet<Key>, host: bool) 
     if host {
         found.push(names.gateway.clone());
     } else {
-        found.extend([Slot::First, Slot::Second].map(|slot| device_name(slot).to_owned()));
+        found.extend(Slot::ALL.map(|slot| device_name(slot).to_owned()));
     }
     found
 }

@@ -202,6 +202,8 @@ async fn test(member: &Member, id: NodeId) -> Option<TcpStream> {
                 Ok(()) => (identify(member, id, advertise, public_key).await, None),
                 Err(_) => (Some(Outage::DaemonHung), Some(stream)),
             },
+            // Only the direct path is cut.
+            Err(Some(Outage::HostDown)) if member.monitors.relay.relayed().contains_key(&id) => (None, None),
             Err(outage) => (outage, None),
         }
     };

@@ -55,6 +55,11 @@ impl PathProbes {
     async fn measure(&self, path: Path) -> Option<u32> {
         let names = self.names.clone();
         let me = self.member.node();
+        let tunnel_overhead = path_mtu::tunnel_overhead(&self.member.store().state(), me, path.peer);
+        if let Some(overhead) = tunnel_overhead {
+            return spawn_blocking(move || search_in_tunnel(&names, path, overhead)).await.ok()?;
+        }
+
         let vni;
         let overhead;
         {
@@ -110,6 +115,12 @@ fn largest_echo(path: Path, sizes: BTreeSet<u32>) -> Option<u32> {
     answered.pop_last()
 }
 
+/// Returns the MTU of the underlay below a tunnel, which adds `overhead` bytes to each probe.
+fn search_in_tunnel(names: &KernelNames, path: Path, overhead: u32) -> Option<u32> {
+    let search = || Ok(path_mtu::search(path.full.saturating_sub(overhead), |sizes| largest_echo(path, sizes)));
+    Some(kernel::in_overlay(names, search).ok()?? + overhead)
+}
+
 impl Periodic for PathProbes {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.passes.borrow_and_update();
@@ -117,7 +128,9 @@ impl Periodic for PathProbes {
         let now = Instant::now();
 
         // A new path is due at once.
-        let paths = path_mtu::paths(&self.member.store().state(), node);
+        let relayed = self.member.monitors.relay.relayed();
+        let mut paths = path_mtu::paths(&self.member.store().state(), node);
+        paths.extend(path_mtu::tunnel_paths(&self.member.store().state(), node, &relayed));
         self.due = paths.into_iter().map(|path| (path, self.due.get(&path).copied().unwrap_or(now))).collect();
 
         let due = self.due_paths(now);

@@ -26,7 +26,7 @@ pub(crate) const PERIOD: Duration = Duration::from_secs(10);
 
 /// Period of the probes while this node shares a network, or while a node does not answer. Services and names must
 /// avoid a broken path within 10 s.
-const SHORT_PERIOD: Duration = Duration::from_secs(3);
+pub(super) const SHORT_PERIOD: Duration = Duration::from_secs(3);
 
 /// Number of VXLAN probes without a reply after which a node's containers are the last choice. A restarting daemon misses
 /// fewer probes.
@@ -173,6 +173,7 @@ impl Member {
             plain: self.monitors.probes.results.replies(),
             tunnels: self.monitors.tunnels.results.replies(),
             mtus,
+            relays: self.monitors.relay.relayed(),
         }
     }
 }

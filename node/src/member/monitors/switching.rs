@@ -7,10 +7,11 @@ use std::time::Duration;
 
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::features::switching::{
-    KeyChore, Proof, TunnelOptions, key_chore, missing_handshakes, reached_steps,
+    KeyChore, Proof, TunnelOptions, inner_key_chore, key_chore, missing_handshakes, reached_steps,
 };
 use pontoon_store::model::command::{Command, ENCRYPTION};
-use pontoon_store::model::encryption::{ReportTunnel, RotateKeys};
+use pontoon_store::model::encryption::{ReportTunnel, RotateKeys, Tunnel};
+use pontoon_store::model::level::RELAYS;
 use pontoon_store::rt::{wall_clock, watch};
 use tokio::task::{block_in_place, spawn_blocking};
 use tokio::time::{Instant, timeout};
@@ -100,7 +101,20 @@ impl Switching {
     /// Returns the next change that this node's keys need.
     fn key_chore(&self) -> Result<Option<KeyChore>, DaemonError> {
         let held = self.folder.keys()?;
-        Ok(key_chore(&self.member.store().state(), self.member.node(), &held, self.options))
+        let state = self.member.store().state();
+        let me = self.member.node();
+        Ok(key_chore(&state, me, &held, self.options).or_else(|| inner_key_chore(&state, me)))
+    }
+
+    /// Adds the keys of the inner devices to a report, once all nodes know relays.
+    fn with_inner_keys(&self, tunnel: Tunnel) -> Result<Tunnel, DaemonError> {
+        if !self.member.store().state().has_level(RELAYS) {
+            return Ok(tunnel);
+        }
+
+        // The next chore replaces a next key that is lost.
+        let next_inner_key = tunnel.next_key.and_then(|key| self.folder.inner_key(key).ok());
+        Ok(Tunnel { inner_key: Some(self.folder.inner_key(tunnel.key)?), next_inner_key, ..tunnel })
     }
 
     /// Creates, reports and deletes tunnel keys, until the folder and the cluster agree.
@@ -116,6 +130,7 @@ impl Switching {
                 self.folder.delete(key)?;
             }
             let Some(tunnel) = chore.tunnel(self.options, create)? else { continue };
+            let tunnel = self.with_inner_keys(tunnel)?;
             self.member.propose(Command::ReportTunnel(ReportTunnel { node, tunnel }), None).await?;
             info!(public = %tunnel.next_key.unwrap_or(tunnel.key), port = tunnel.port, "reported a tunnel key");
         }

@@ -10,7 +10,6 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::wireguard::{self, TunnelTest};
 use pontoon_rules::diagnosis::doctor::PathSizes;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
 
 use super::probe::{PERIOD, ProbeResults, SMALLEST_PROBE};
@@ -63,6 +62,9 @@ async fn ask_some(
         peers = asked.map(|(node, tunnel)| (tunnel.address(), node.id)).collect();
     }
 
+    let choices = member.monitors.relay.choices();
+    let relays = choices.iter().filter_map(|(path, choice)| Some((*path, choice.relay?))).collect();
+
     let names = names.clone();
     let tested = spawn_blocking(move || {
         let requests: PathSizes = peers.keys().map(|to| (*to, [SMALLEST_PROBE].into())).collect();
@@ -71,7 +73,9 @@ async fn ask_some(
         let times: BTreeMap<_, _> = answers.into_iter().map(|((to, _), time)| (peers[&to], time)).collect();
 
         let answered = times.keys().copied().collect();
-        kernel::tunnel_sessions(&names).map(|sessions| (TunnelTest { time: wall_clock(), answered, ..sessions }, times))
+        let relayed_bytes = kernel::relay::relayed_bytes(&names).unwrap_or_default();
+        kernel::tunnel_sessions(&names)
+            .map(|sessions| (TunnelTest { answered, relays, relayed_bytes, ..sessions }, times))
     });
     Ok(tested.await.map_err(|error| DaemonError::bug(error.to_string()))??)
 }

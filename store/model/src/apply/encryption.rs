@@ -9,7 +9,7 @@ use crate::codec::field::message;
 use crate::command::{Action, AdmitNode, Outcome};
 use crate::encryption::{Encryption, NO_TUNNEL_HINT, Tunnel};
 use crate::id::{NetworkId, NodeId};
-use crate::level::ENCRYPTION;
+use crate::level::{ENCRYPTION, RELAYS};
 use crate::log_index::LogIndex;
 use crate::object::{Cluster, Network, Node};
 use crate::rejection::{Reason, Rejection};
@@ -55,7 +55,7 @@ message!(ReportTunnel = v1::ReportTunnel, "report_tunnel" { node, tunnel });
 
 impl Action for ReportTunnel {
     fn feature_level(&self) -> u32 {
-        ENCRYPTION
+        if self.tunnel.inner_key.or(self.tunnel.next_inner_key).is_some() { RELAYS } else { ENCRYPTION }
     }
 
     fn author(&self) -> Option<NodeId> {
@@ -81,7 +81,8 @@ impl Action for ReportTunnel {
 
         // A node has a next key only during a rotation.
         let next_key = tunnel.next_key.filter(|_| change.state.switch_of(None).is_some());
-        let node = Node { tunnel: Some(Tunnel { number, next_key, ..tunnel }), ..old.clone() };
+        let next_inner_key = next_key.and(tunnel.next_inner_key);
+        let node = Node { tunnel: Some(Tunnel { number, next_key, next_inner_key, ..tunnel }), ..old.clone() };
         if node != *old {
             change.put(node);
         }
@@ -255,7 +256,13 @@ impl Changing<'_> {
 
         if cluster.rotations.switch.is_none() {
             let rotated = self.state.tunnels().filter_map(|(node, tunnel)| {
-                let tunnel = Some(Tunnel { key: tunnel.next_key?, next_key: None, ..*tunnel });
+                let tunnel = Some(Tunnel {
+                    key: tunnel.next_key?,
+                    next_key: None,
+                    inner_key: tunnel.next_inner_key,
+                    next_inner_key: None,
+                    ..*tunnel
+                });
                 Some(Node { tunnel, ..node.clone() })
             });
             for node in rotated.collect::<Vec<_>>() {

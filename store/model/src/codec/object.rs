@@ -54,7 +54,7 @@ message!(
 );
 
 message!(HostRoute = v1::Route, "route" { destination, device });
-message!(Tunnel = v1::Tunnel, "tunnel" { number, key, next_key, port, public_addr });
+message!(Tunnel = v1::Tunnel, "tunnel" { number, key, next_key, port, public_addr, inner_key, next_inner_key });
 message!(
     Node = v1::Node, "node" {
         id, raft_id, name, advertise, data_addr, public_key, labels, version, feature_level, state, joined: joined_ms,

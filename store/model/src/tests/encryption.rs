@@ -305,6 +305,23 @@ fn a_node_behind_nat_makes_new_networks_encrypted() {
 }
 
 #[test]
+fn inner_keys_need_their_feature_level_and_rotate_with_the_keys() {
+    let (mut world, _) = World::with_tunnels();
+    let [inner_key, next_key, next_inner_key] = [11, 12, 13].map(|n| Some(TunnelKey([n; 32])));
+    let report = world.keyed(1, Tunnel { inner_key, next_key, next_inner_key, ..tunnel(1) });
+    assert_eq!(report.feature_level(), RELAYS);
+
+    world.ok(world.rotates(&[1], &[]));
+    world.ok(report);
+    let keys = Slot::ALL.map(|slot| world.rotations().key_of(&world.node(1).tunnel.unwrap(), slot).0[0]);
+    assert_eq!(keys, [1, 12, 11, 13]);
+
+    world.ok(world.rotates(&[], &[1, 2]));
+    let rotated = world.node(1).tunnel.unwrap();
+    assert_eq!((rotated.inner_key, rotated.next_inner_key), (next_inner_key, None));
+}
+
+#[test]
 fn encryption_needs_its_feature_level() {
     let (mut world, web) = World::with_tunnels();
     world.ok(world.rotates(&[1], &[]));

@@ -88,7 +88,8 @@ impl Reachability {
         self.forwarder.close();
 
         // No peer can call a node behind NAT, at any address.
-        if self.local.state().nodes.get(&self.local.node()).is_some_and(|own| own.behind_nat) {
+        let me = self.local.node();
+        if self.local.state().nodes.get(&me).is_some_and(|own| own.behind_nat) {
             return Ok(());
         }
 

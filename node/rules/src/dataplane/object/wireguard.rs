@@ -7,7 +7,7 @@ use std::net::{IpAddr, SocketAddr};
 use ipnet::IpNet;
 use pontoon_model::encryption::{Slot, TunnelKey};
 
-/// A WireGuard device. The device's UDP socket is in the host's namespace.
+/// A WireGuard device. The UDP socket of an outer device is in the host's namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct WireGuard {
     /// Slot.
@@ -53,12 +53,14 @@ pub fn device_name(slot: Slot) -> &'static str {
     match slot {
         Slot::First => "pontoon_wg0",
         Slot::Second => "pontoon_wg1",
+        Slot::FirstInner => "pontoon_wg0i",
+        Slot::SecondInner => "pontoon_wg1i",
     }
 }
 
 /// Returns the slot of the device with this name.
 pub fn slot_named(name: &str) -> Option<Slot> {
-    [Slot::First, Slot::Second].into_iter().find(|slot| device_name(*slot) == name)
+    Slot::ALL.into_iter().find(|slot| device_name(*slot) == name)
 }
 
 impl fmt::Display for WireGuard {

@@ -6,11 +6,12 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::{Network, Node, NodeState};
 use pontoon_model::state::State;
 use pontoon_model::switch::Switch;
-use pontoon_proto::ShellCommand;
+use pontoon_proto::{ShellCommand, value};
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
 use crate::dataplane::object::device_name;
+use crate::dataplane::relay::RELAY_LABEL;
 use crate::dataplane::wireguard::{TunnelTest, own};
 use crate::features::switching::missing_handshakes;
 
@@ -45,6 +46,12 @@ pub fn encryption(state: &State) -> Vec<Finding> {
         && state.uses_tunnels()
     {
         warn(format!("no WireGuard on node {lacking}: containers there cannot use encrypted networks"), NO_TUNNEL_HINT);
+    }
+
+    let is_unclear = |node: &&Node| node.labels.get(RELAY_LABEL).is_some_and(|text| value::switch(text).is_err());
+    if let Some(unclear) = names(state.nodes.values().filter(is_unclear)) {
+        let evidence = format!("the label {RELAY_LABEL} of node {unclear} is neither on nor off, and counts as off");
+        warn(evidence, "correct the value with pontoon node label");
     }
 
     let remote: Vec<&Node> = state.nodes.values().filter(|node| !node.is_direct()).collect();
@@ -132,7 +139,7 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelTest) ->
     let peer_tunnel = node.tunnel.as_ref()?;
     let name = &node.name;
     if tunnels.answered.contains(&other) {
-        return Some(Finding::ok(Check::Encryption, format!("the tunnel to node {name} answers")).about(name));
+        return Some(working_tunnel(state, me, node, tunnels).about(name));
     }
 
     let slot = cluster.rotations.slots().sending;
@@ -142,7 +149,10 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelTest) ->
     };
     let evidence = format!("the tunnel to node {name} is silent: {since}");
     if node.behind_nat && state.nodes.get(&me)?.behind_nat {
-        let cure = "both nodes are behind NAT: forward the tunnel ports to one node, and set --tunnel-addr there";
+        let cure = format!(
+            "both nodes are behind NAT, and no relay connects them: they need tunnels to a public node without the label \
+             {RELAY_LABEL}=off; or forward the tunnel ports to one node, and set --tunnel-addr there"
+        );
         return Some(Finding::warning(Check::Encryption, evidence, cure).about(name));
     }
 
@@ -155,6 +165,20 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelTest) ->
         open_port("udp", own_tunnel.port_of(slot))
     );
     Some(Finding::failure(Check::Encryption, evidence, cure).about(name))
+}
+
+/// Describes a tunnel that answers. A relay is normal only between two nodes behind NAT.
+fn working_tunnel(state: &State, me: NodeId, other: &Node, tunnels: &TunnelTest) -> Finding {
+    let answers = format!("the tunnel to node {} answers", other.name);
+    let Some(relay) = tunnels.relay_to(state, other.id) else { return Finding::ok(Check::Encryption, answers) };
+
+    let evidence = format!("{answers} through {}", relay.name);
+    if other.behind_nat && state.nodes.get(&me).is_some_and(|own| own.behind_nat) {
+        return Finding::ok(Check::Encryption, evidence);
+    }
+
+    let cure = "repair the direct path, or allow the UDP ports of the tunnels there; the traffic returns 30 s later";
+    Finding::warning(Check::Encryption, evidence, cure)
 }
 
 /// Checks the keys of this node's devices, and the handshakes that a rotation waits for.

@@ -92,7 +92,8 @@ fn to_peer(mut state: State, has_leader: bool, outage: Option<Outage>, answers: 
         Some(false) => Replies { unreached: [PEER].into(), ..Replies::default() },
         None => Replies::default(),
     };
-    let measured = Measurements { plain: replies(), tunnels: replies(), mtus: [(PEER, 1500)].into() };
+    let measured =
+        Measurements { relays: BTreeMap::new(), plain: replies(), tunnels: replies(), mtus: [(PEER, 1500)].into() };
     own(&Reach { place, members: none, missing: none, outages }, &measured).try_into().unwrap()
 }
 

@@ -48,8 +48,11 @@ fn tunnel(pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
     let client = &pair.client().node;
     let server = &pair.server().node;
 
+    let relay = [&at_client.relay, &at_server.relay].into_iter().find(|name| !name.is_empty());
+    let through = relay.map(|name| format!(", through {name}")).unwrap_or_default();
+
     let (direction, port) = match (at_client.hears, at_server.hears) {
-        (true, true) => return WalkStep::ok(StepKind::Tunnel, format!("{kind} works in both directions")),
+        (true, true) => return WalkStep::ok(StepKind::Tunnel, format!("{kind} works in both directions{through}")),
         (true, false) => (format!("from {client} to {server}"), at_server.port),
         (false, true) => (format!("from {server} to {client}"), at_client.port),
         (false, false) => (format!("between {client} and {server}"), at_server.port),

@@ -70,6 +70,11 @@ impl PageView<'_> {
         paths
     }
 
+    /// Returns a text such as "through h1". `None`: the path has no relay.
+    fn through(&self, path: &v1::HostPath) -> Option<String> {
+        Some(format!("through {}", self.inventory.host(path.relay)?.node.name))
+    }
+
     fn host_link(&self, id: u64) -> LinkTo<'_> {
         LinkTo::Host(self.inventory.host(id).map_or("", |host| &host.node.name))
     }
@@ -97,7 +102,7 @@ impl PageView<'_> {
                         g.wire.(badge(pair.path).tone) {
                             line x1=(from) x2=(to) y1=(y) y2=(y) {}
                             @for x in [&from, &to] { line x1=(x) x2=(x) y1=(y) y2=(height) {} }
-                            text x=(center) y=(y - 5) text-anchor="middle" { (caption(pair.path)) }
+                            text x=(center) y=(y - 5) text-anchor="middle" { (self.through(pair.path).unwrap_or_else(|| caption(pair.path))) }
                         }
                     }
                 }
@@ -156,9 +161,9 @@ impl PageView<'_> {
         format!("M{x1} {y1}Q{:.0} {:.0} {x2} {y2}", (x1 + x2) / 4.0, (y1 + y2) / 4.0)
     }
 
-    /// Names the broken and narrow paths.
+    /// Names the broken, narrow and relayed paths.
     pub(super) fn bad_paths(&self) -> Markup {
-        let bad = Vec::from_iter(self.worst_first().into_iter().filter(|path| is_bad(path)));
+        let bad = Vec::from_iter(self.worst_first().into_iter().filter(|path| is_bad(path) || path.relay != 0));
         let others = bad.len().saturating_sub(MAX_NAMED) + self.status.omitted_paths as usize;
 
         html! {
@@ -168,6 +173,7 @@ impl PageView<'_> {
                         li {
                             (badge(path)) " " (self.host_link(path.from)) " → " (self.host_link(path.to))
                             @if path.encrypted { small { " (tunnel)" } }
+                            @if let Some(through) = self.through(path) { " " (through) }
                         }
                     }
                     @if others > 0 {
@@ -184,7 +190,8 @@ impl PageView<'_> {
             self.worst_first().into_iter().filter(|path| host.is_none_or(|id| id == path.from || id == path.to));
         self.list("Paths", ["Path", "State", "Over", "Round trip", "MTU"], paths, |path| {
             let ends = html! { (self.host_link(path.from)) " → " (self.host_link(path.to)) };
-            let over = if path.encrypted { "WireGuard" } else { "VXLAN" };
+            let protocol = if path.encrypted { "WireGuard" } else { "VXLAN" };
+            let over = html! { (protocol) @if let Some(through) = self.through(path) { " " (through) } };
             cells![ends, badge(path), over, joined(round_trip(path)), joined(path.mtu)]
         })
     }

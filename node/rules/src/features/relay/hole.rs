@@ -1,0 +1,96 @@
+//! Hole punching between two nodes behind NAT. Both nodes send to the other router, and each router then takes the
+//! packets of the other node for replies.
+//!
+//! The nodes exchange no message. Both begin an attempt when they see the path change, and otherwise by the clock.
+
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use pontoon_model::time::{Timestamp, millis};
+
+/// First part of an attempt, in which a node only opens its own router. A packet that reaches the other router too early
+/// can occupy the port there. The time covers a round of probes, by which the other node may be late.
+const PRIMING: Duration = Duration::from_secs(6);
+/// Length of an attempt. WireGuard repeats a handshake every 5 s.
+const ATTEMPT: Duration = Duration::from_secs(25);
+/// Interval of the attempts. In the pause, the routers forget the failed attempt: Linux needs 30 s.
+const CYCLE: Duration = Duration::from_secs(120);
+
+/// A point in time.
+#[derive(Debug, Clone, Copy)]
+pub struct Moment {
+    /// Time since the start of the daemon, which never jumps.
+    pub uptime: Duration,
+    /// Time of day, which the other nodes share.
+    pub wall: Timestamp,
+}
+
+/// Phase of the work on a hole.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Phase {
+    /// The direct tunnel answers.
+    Open,
+    /// The node sends packets that expire behind its own router.
+    Priming,
+    /// The tunnel sends to the other router.
+    Punching,
+    /// The tunnel sends to the other node's private address, which works behind the same router.
+    Paused,
+}
+
+/// State of the hole to one node.
+#[derive(Debug, Clone, Default)]
+pub(super) struct Hole {
+    /// Endpoint of the tunnel. `None`: the private address.
+    pub(super) aimed: Option<SocketAddr>,
+    /// Latest known endpoint of the other node at its router.
+    pub(super) public: Option<SocketAddr>,
+    /// Uptime at the latest change of the path. `None`: the hole is open.
+    changed: Option<Duration>,
+}
+
+impl Hole {
+    /// Returns a hole whose tunnel answers at this endpoint.
+    pub(super) fn open(endpoint: Option<SocketAddr>) -> Self {
+        Self { aimed: endpoint, public: endpoint, changed: None }
+    }
+
+    /// Begins an attempt.
+    pub(super) fn restart(&mut self, now: Moment) {
+        self.changed = Some(now.uptime);
+    }
+
+    /// Returns the phase of the present attempt.
+    pub(super) fn phase(&self, now: Moment) -> Phase {
+        let Some(changed) = self.changed else { return Phase::Open };
+        let since_change = now.uptime.saturating_sub(changed);
+        let age = if since_change < ATTEMPT { since_change } else { Duration::from_millis(now.wall.0 % millis(CYCLE)) };
+
+        match age {
+            age if age < PRIMING => Phase::Priming,
+            age if age < ATTEMPT => Phase::Punching,
+            _ => Phase::Paused,
+        }
+    }
+
+    /// Records the endpoints of both nodes, as a public node sees them.
+    pub(super) fn learn(&mut self, own: SocketAddr, other: SocketAddr, now: Moment) {
+        // Few routers turn a packet around.
+        let public = (own.ip() != other.ip()).then_some(other);
+        if public != self.public {
+            self.public = public;
+            self.restart(now);
+        }
+    }
+
+    /// Records a round without a direct answer.
+    pub(super) fn miss(&mut self, now: Moment) {
+        match self.phase(now) {
+            Phase::Open => self.restart(now),
+            // The old endpoint stays, so that a short outage ends by itself.
+            Phase::Priming => {}
+            Phase::Punching => self.aimed = self.public,
+            Phase::Paused => self.aimed = None,
+        }
+    }
+}
