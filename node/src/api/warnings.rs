@@ -59,7 +59,7 @@ pub(super) fn of_cluster(member: &Member, reach: &Reach<'_>, status: &StoreStatu
 
     warnings.extend(encryption::warnings(state));
     warnings.extend(limited(idle_labels(state), "labels"));
-    warnings.extend(limited(discovery::listings::conflicts(state).into_iter(), "discovery"));
+    warnings.extend(limited(discovery::listings::conflicts(state, &member.dead_hosts()).into_iter(), "discovery"));
 
     let of_addresses = movable::declarations(state).warnings.into_iter().map(|warning| warning.text);
     let of_policies = policy::warnings(state, |_| true).into_iter().chain(policy::audited(state));

@@ -225,7 +225,9 @@ impl State {
 
     /// Returns whether the nodes need their tunnels. Across NAT, the paths are then ready before the first network.
     pub fn uses_tunnels(&self) -> bool {
-        self.encryption() != Encryption::Off || self.has_network_with(Transport::Encrypted) || self.has_level(RELAYS) && self.tunnels().any(|(node, _)| node.behind_nat)
+        self.encryption() != Encryption::Off
+            || self.has_network_with(Transport::Encrypted)
+            || self.has_level(RELAYS) && self.tunnels().any(|(node, _)| node.behind_nat)
     }
 
     /// Returns whether the hosts must exchange plain VXLAN packets.

@@ -2,6 +2,8 @@
 
 use pontoon_model::object::Labels;
 
+/// Start of all these labels.
+pub(crate) const PREFIX: &str = "com.docker.compose.";
 /// Name of the project.
 pub(crate) const PROJECT: &str = "com.docker.compose.project";
 /// Name of a container's service in the compose file.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::discovery::{ListedContainer, Listing, MAX_LISTING_BYTES, has_prefix};
-use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::report::Row;
 use pontoon_model::state::State;
@@ -18,9 +18,10 @@ use crate::containers::table::Table;
 /// most 8 MiB, and services depend on that message.
 const MAX_HOST_BYTES: usize = 2 << 20;
 
-/// Returns whether a label is shared. Tools derive the default names of their routes from Compose's labels.
+/// Returns whether a label is shared. Tools derive the default names of their routes from Compose's labels, and
+/// users exclude the containers of `compose run` by a label.
 pub(super) fn is_shared(key: &str, prefixes: &[String]) -> bool {
-    key == compose::PROJECT || key == compose::SERVICE || has_prefix(key, prefixes)
+    [compose::PROJECT, compose::SERVICE, compose::ONE_OFF].contains(&key) || has_prefix(key, prefixes)
 }
 
 /// Returns the shared labels.
@@ -132,13 +133,14 @@ impl Lister<'_> {
 
 /// Returns a warning for each pair of running containers that tools take for replicas, although their labels differ.
 /// A proxy then mixes the requests of two applications, or drops the route.
-pub fn conflicts(state: &State) -> Vec<String> {
+pub fn conflicts(state: &State, dead: &BTreeSet<NodeId>) -> Vec<String> {
     let mut first_with_name = BTreeMap::<(NetworkId, String), (&Endpoint, &ListedContainer)>::new();
     let mut reported = BTreeSet::new();
     let mut warnings = Vec::new();
 
     for (endpoint, container) in running(state) {
-        let service = compose::group(&container.labels).map(|group| format!("belong to the Compose service {group}"));
+        let service = compose::group(&container.labels).filter(|_| !compose::is_one_off(&container.labels));
+        let service = service.map(|group| format!("belong to the Compose service {group}"));
         let name = format!("have the name {}", container.name);
 
         for shared_name in service.into_iter().chain([name]) {
@@ -146,11 +148,15 @@ pub fn conflicts(state: &State) -> Vec<String> {
             let (first_endpoint, first) = *first_with_name.entry(key).or_insert((endpoint, container));
 
             // One warning for each first container is enough, however many replicas differ from it.
-            if first.labels != container.labels && reported.insert(&first.id) {
+            if routing_labels(first).ne(routing_labels(container)) && reported.insert(&first.id) {
                 let node = |endpoint: &Endpoint| state.nodes.get(&endpoint.node).map_or("?", |node| &node.name);
+                let away = [first_endpoint, endpoint].into_iter().find(|endpoint| dead.contains(&endpoint.node));
+                let when = away.map(|endpoint| format!(" once {} is back", node(endpoint))).unwrap_or_default();
+
                 warnings.push(format!(
                     "containers {} on node {} and {} on node {} {shared_name}, but have different labels, so a proxy can \
-                     mix them up or drop their route: give replicas equal labels, and other applications another name",
+                     mix them up or drop their route{when}: give replicas equal labels, and other applications \
+                     another name",
                     first.name,
                     node(first_endpoint),
                     container.name,
@@ -160,6 +166,12 @@ pub fn conflicts(state: &State) -> Vec<String> {
         }
     }
     warnings
+}
+
+/// Returns the labels that replicas must share. Compose's further labels differ between replicas and between hosts.
+fn routing_labels(container: &ListedContainer) -> impl Iterator<Item = (&String, &String)> {
+    let names_route = |key: &str| [compose::PROJECT, compose::SERVICE].contains(&key);
+    container.labels.iter().filter(move |(key, _)| names_route(key) || !key.starts_with(compose::PREFIX))
 }
 
 /// Returns the listed containers that run, each with its endpoint.

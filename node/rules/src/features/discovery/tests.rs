@@ -395,17 +395,17 @@ fn bad_requests_get_the_reason() {
 fn replicas_with_different_labels_get_one_warning_without_the_labels() {
     let mut host = Host::new();
     let replicas = ["wiki", "wiki", "wiki"].map(|name| host.remote(name, &[PROXY]));
-    assert_eq!(conflicts(&host.state), [""; 0]);
+    assert_eq!(conflicts(&host.state, &[].into()), [""; 0]);
 
     for replica in &replicas[1..] {
         host.listing(*replica).labels.insert("traefik.port".into(), "hunter2".into());
     }
-    let warnings = conflicts(&host.state);
+    let warnings = conflicts(&host.state, &[].into());
     assert!(warnings.len() == 1 && warnings[0].contains("the name wiki"), "{warnings:?}");
     assert!(!warnings[0].contains("hunter2") && !warnings[0].contains("traefik"), "{warnings:?}");
 
     host.listing(replicas[0]).status = ListedContainer::STOPPING.into();
-    assert_eq!(conflicts(&host.state), [""; 0]);
+    assert_eq!(conflicts(&host.state, &[].into()), [""; 0]);
 
     for (replica, name) in replicas[1..].iter().zip(["blue", "green"]) {
         let listed = host.listing(*replica);
@@ -414,7 +414,38 @@ fn replicas_with_different_labels_get_one_warning_without_the_labels() {
             [("com.docker.compose.project", "shop"), ("com.docker.compose.service", "web"), ("traefik.x", name)];
         listed.labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
     }
-    assert!(conflicts(&host.state)[0].contains("the Compose service shop/web"));
+    assert!(conflicts(&host.state, &[].into())[0].contains("the Compose service shop/web"));
+}
+
+#[test]
+fn numbered_replicas_and_jobs_of_compose_are_no_conflict() {
+    let mut host = Host::new();
+    let mut start = |name, more: [(&str, &str); 2]| {
+        let endpoint = host.remote(name, &[PROXY]);
+        let labels =
+            [("com.docker.compose.project", "shop"), ("com.docker.compose.service", "web")].into_iter().chain(more);
+        host.listing(endpoint).labels.extend(labels.map(|(key, value)| (key.to_owned(), value.to_owned())));
+    };
+
+    start("web-1", [("com.docker.compose.container-number", "1"), ("traefik.enable", "true")]);
+    start("web-2", [("com.docker.compose.container-number", "2"), ("traefik.enable", "true")]);
+    start("job", [("com.docker.compose.oneoff", "True"), ("traefik.enable", "false")]);
+    assert_eq!(conflicts(&host.state, &[].into()), [""; 0]);
+}
+
+#[test]
+fn a_constraint_can_exclude_the_jobs_of_compose() {
+    assert!(super::listings::is_shared("com.docker.compose.oneoff", &["traefik.".to_owned()]));
+}
+
+#[test]
+fn a_conflict_with_a_dead_host_is_announced_for_its_return() {
+    let mut host = Host::new();
+    let [old, _] = ["wiki", "wiki"].map(|name| host.remote(name, &[PROXY]));
+    host.listing(old).labels.insert("traefik.port".into(), "81".into());
+
+    let warnings = conflicts(&host.state, &[host.state.endpoints[&old].node].into());
+    assert!(warnings[0].contains("drop their route once node2 is back"), "{warnings:?}");
 }
 
 #[test]
