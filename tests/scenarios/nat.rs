@@ -66,6 +66,10 @@ fn homes_with_the_same_private_address_join_and_answer_all_nodes() -> Result<()>
     run_with(Options::default(), |cluster| {
         let _homes = [Home::new(cluster, &[1], Nat::RandomPorts)?, Home::new(cluster, &[2], Nat::RandomPorts)?];
         form_without_options(cluster)?;
+        shows(cluster, 0, "status", |status| {
+            status.to_string().contains("all 3 nodes are ready; h1 has the only vote")
+        })?;
+
         cluster.cli(0).run("network create app --internal")?;
         let client = Member::attach(cluster, 1, "client", "app", "")?;
         let server = Member::attach(cluster, 1, "server", "app", "")?;

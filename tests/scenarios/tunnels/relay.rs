@@ -19,7 +19,7 @@ use crate::metrics::scrape;
 use crate::nat::{form_without_options, with_hosts_file};
 use crate::page::page;
 use crate::restart::nothing_to_mend;
-use crate::services::{Member, PUBLISHED, create, from_outside, items, mentions, shows};
+use crate::services::{Member, PUBLISHED, create, from_outside, items, mentions, shows, sysctl};
 use crate::verdict::text;
 
 /// Time limit for a change of the path.
@@ -27,6 +27,8 @@ const PATIENCE: Duration = Duration::from_secs(30);
 
 /// Forms the cluster, and attaches `c2` on the second host and `c3` on the third host to a new network.
 fn populate(cluster: &Cluster, flags: &str) -> Result<[Member; 2]> {
+    // These kernels forward IPv6 only for the whole host, and the status would ask for this setting.
+    cluster.hosts().iter().try_for_each(|host| sysctl(&host.netns, "net.ipv6.conf.all.forwarding=1"))?;
     form_without_options(cluster)?;
     cluster.cli(0).run(&format!("network create app {flags}"))?;
 
@@ -260,7 +262,8 @@ fn the_second_relay_takes_over_and_can_refuse() -> Result<()> {
 fn a_line_with_pppoe_that_drops_fragments_lowers_the_mtu() -> Result<()> {
     run_with(Options::default(), |cluster| {
         let _homes = [Home::new(cluster, &[1], Nat::RandomPorts)?, Home::new(cluster, &[2], Nat::RandomPorts)?];
-        let rules = "iifname home1 ip length > 1492 drop; oifname home1 ip length > 1492 drop;";
+        // Such routers clamp the segments of TCP.
+        let rules = "ip protocol tcp accept; iifname home1 ip length > 1492 drop; oifname home1 ip length > 1492 drop;";
         let table = format!("table ip lab {{ chain forward {{ type filter hook forward priority 0; {rules} }}; }}");
         cluster.router().run("nft", &[&table])?;
 

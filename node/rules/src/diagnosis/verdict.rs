@@ -62,10 +62,11 @@ pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
     match (nodes.len(), condition.warnings) {
         (all, _) if ready < all => warning(format!("{ready} of {all} nodes are ready")),
         (1, 0) => Finding::ok(Check::Status, "the only node is ready"),
-        (_, 0) if reach.place.is_pair() => {
+        (all, 0) if reach.place.has_single_seat() => {
             let voter = nodes.values().find(|node| reach.place.voters.contains(&node.raft_id));
             let name = voter.map_or("one node", |node| &node.name);
-            Finding::ok(Check::Status, format!("both nodes are ready; {name} has the only vote"))
+            let all = if all == 2 { "both".to_owned() } else { format!("all {all}") };
+            Finding::ok(Check::Status, format!("{all} nodes are ready; {name} has the only vote"))
         }
         (all, 0) => Finding::ok(Check::Status, format!("all {all} nodes are ready")),
         (_, 1) if reach.needs_voters() => {
@@ -197,7 +198,7 @@ impl Reach<'_> {
 
     /// Returns whether the cluster [is fragile](Self::is_fragile), although its size would allow more voters.
     pub fn needs_voters(&self) -> bool {
-        self.is_fragile() && !self.place.is_pair()
+        self.is_fragile() && !self.place.has_single_seat()
     }
 
     /// Returns the voters that are down, do not answer, or have an outdated data folder.

@@ -49,9 +49,10 @@ impl<'a> ClusterView<'a> {
         self.state.nodes.get(&self.me).map_or_else(|| format!("id {}", self.me), |node| node.name.clone())
     }
 
-    /// Returns whether the cluster has two nodes and one voter. No setting lets two nodes tolerate the loss of a voter.
-    pub(crate) fn is_pair(&self) -> bool {
-        self.state.nodes.len() == 2 && self.voters.len() == 1
+    /// Returns whether the cluster has one voter, and at most two nodes that could vote. No setting lets such a cluster
+    /// tolerate the loss of a voter.
+    pub(crate) fn has_single_seat(&self) -> bool {
+        self.voters.len() == 1 && self.state.nodes.values().filter(|node| !node.behind_nat).count() <= 2
     }
 
     /// Returns whether a check applies to this node. A node that only votes has neither networks nor an engine.
@@ -152,7 +153,7 @@ pub fn quorum(view: &ClusterView<'_>, answer: Option<&str>) -> Finding {
     let tolerated = voters::tolerated_losses(voters, down.len());
     let more = if tolerated == 0 { "none".to_owned() } else { format!("{tolerated} more") };
     let evidence = format!("{needed} must agree, and {verb}; {more} may fail");
-    if tolerated > 0 || view.state.nodes.len() < 2 || view.is_pair() {
+    if tolerated > 0 || view.state.nodes.len() < 2 || view.has_single_seat() {
         return Finding::ok(Check::Quorum, evidence);
     }
 
