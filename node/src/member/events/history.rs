@@ -24,7 +24,7 @@ impl Topic {
 
     fn of(event: &Event) -> Self {
         match (event.r#type.as_str(), event.action.as_str()) {
-            ("repair" | "disk", _) | ("path", "down" | "up") | ("node", "start") => Self::Host,
+            ("repair" | "disk", _) | ("path", "down" | "up" | "relay" | "direct") | ("node", "start") => Self::Host,
             ("container", "loop" | "fail") | ("address", "take" | "release") => Self::Host,
             (kind, _) if Self::Nodes.types().contains(&kind) => Self::Nodes,
             _ => Self::Containers,
