@@ -80,6 +80,7 @@ impl Paths {
                 let new = || PeerPaths { since: now.uptime, ..PeerPaths::default() };
                 let paths = self.0.entry((slot, peer)).or_insert_with(new);
 
+                paths.route.goes_second = mesh.me > peer;
                 paths.route.relay.take_if(|relay| !mesh.relays.contains(relay));
                 paths.hole = needs_hole(state, mesh.me, peer).then(|| paths.hole.take().unwrap_or_default());
                 paths.outer_key = Some(cluster.rotations.key_of(tunnel, slot));

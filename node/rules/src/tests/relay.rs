@@ -35,8 +35,9 @@ fn cluster(nodes: u8, homes: u8) -> State {
     state
 }
 
-/// The first node, which probes the second node every three seconds.
+/// A node that probes the second node every three seconds.
 struct Sender {
+    me: NodeId,
     state: State,
     paths: Paths,
     seconds: u64,
@@ -46,7 +47,7 @@ struct Sender {
 impl Sender {
     fn new(state: State) -> Self {
         let results = RoundResults { probed: [PEER].into(), ..RoundResults::default() };
-        Self { state, paths: Paths::default(), seconds: 0, results }
+        Self { me: ME, state, paths: Paths::default(), seconds: 0, results }
     }
 
     fn now(&self) -> Moment {
@@ -56,7 +57,7 @@ impl Sender {
     /// Makes a round in which some paths work: `d` is the direct path, and a digit is a relay.
     fn round(&mut self, working: &str) -> PathChoice {
         self.seconds += 3;
-        let mesh = Mesh::of(&self.state, ME).unwrap();
+        let mesh = Mesh::of(&self.state, self.me).unwrap();
         self.paths.follow(&self.state, &mesh, self.now());
 
         let works = |address: &IpAddr| working.contains(&name(mesh.relay_at(Slot::First, PEER, *address)));
@@ -93,6 +94,12 @@ fn a_path_changes_only_to_a_path_that_answers() {
     for (case, rounds, expected) in cases {
         assert_eq!(Sender::new(cluster(3, 0)).routes(rounds), expected, "{case}");
     }
+}
+
+#[test]
+fn two_nodes_do_not_begin_their_handshakes_in_the_same_round() {
+    let routes = [1, 4].map(|me| Sender { me: NodeId(me), ..Sender::new(cluster(4, 0)) }.routes("d3 3 3 3"));
+    assert_eq!(routes, ["dd33", "ddd3"]);
 }
 
 #[test]

@@ -23,6 +23,9 @@ pub(super) struct Replies {
 pub(super) struct ChosenRoute {
     /// Relay. `None`: the direct tunnel.
     pub(super) relay: Option<NodeId>,
+    /// True if this node waits one more probe than the other node. Two first handshakes that cross each other both fail,
+    /// and WireGuard tries again only after 5 s.
+    pub(super) goes_second: bool,
     /// True if the direct tunnel has carried the traffic before.
     was_direct: bool,
     /// Uptime of the daemon at the first of the direct answers without a gap.
@@ -44,13 +47,14 @@ impl ChosenRoute {
 
     /// Returns whether the chosen path has missed a probe, but does not count as broken yet.
     pub(super) fn is_in_doubt(&self) -> bool {
-        (1..MAX_MISSES).contains(&self.misses)
+        self.misses > 0 && !self.is_broken()
     }
 
     /// Returns whether the chosen path counts as broken.
     pub(super) fn is_broken(&self) -> bool {
         let is_unproven = self.relay.is_none() && !self.was_direct;
-        self.misses >= if is_unproven { 1 } else { MAX_MISSES }
+        let limit = if is_unproven { 1 } else { MAX_MISSES };
+        self.misses >= limit + u32::from(self.goes_second)
     }
 
     /// Records a round, and chooses the path. The route changes only to a path that has just answered.
