@@ -66,6 +66,7 @@ fn homes_with_the_same_private_address_join_and_answer_all_nodes() -> Result<()>
     run_with(Options::default(), |cluster| {
         let _homes = [Home::new(cluster, &[1], Nat::RandomPorts)?, Home::new(cluster, &[2], Nat::RandomPorts)?];
         form_without_options(cluster)?;
+        cluster.cli(0).run("node label h1 pontoon.relay=off")?;
         shows(cluster, 0, "status", |status| {
             status.to_string().contains("all 3 nodes are ready; h1 has the only vote")
         })?;

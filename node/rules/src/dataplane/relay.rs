@@ -21,9 +21,7 @@ use pontoon_model::voters::MAX_NODES;
 use pontoon_proto::value;
 
 use super::wireguard;
-
-/// Label with which a node refuses to relay.
-pub const RELAY_LABEL: &str = "pontoon.relay";
+use crate::containers::labels::keys::RELAY_LABEL;
 
 /// Range of all transit subnets. Behind its prefix, an address has one bit for the slot, the tunnel number of the relay
 /// or 0, and the tunnel number of the node.

@@ -322,6 +322,7 @@ fn the_manual_lists_every_label() {
     let labels = KEYS.iter().filter_map(|&(key, kind)| match kind {
         KeyKind::Container => Some((key, "container label")),
         KeyKind::Network => Some((key, "network label")),
+        KeyKind::Node => Some((key, "node label")),
         KeyKind::NetworkFlag(_) => None,
     });
 

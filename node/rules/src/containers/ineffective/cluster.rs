@@ -39,10 +39,10 @@ fn of_network(network: &Network) -> impl Iterator<Item = String> {
 /// Returns the warnings about the labels of a node. Any key has an effect if a published port selects its hosts by it.
 fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
     let selects_hosts = |key: &str| state.published().any(|(_, port)| port.nodes.keys().any(|used| used == key));
-    let ignored = node.labels.keys().filter(move |key| KeyPlace::Other.ignores(key) && !selects_hosts(key));
+    let ignored = node.labels.keys().filter(move |key| KeyPlace::Node.ignores(key) && !selects_hosts(key));
 
     ignored.map(|key| {
-        let cure = KeyPlace::Other.cure(key);
+        let cure = KeyPlace::Node.cure(key);
         let removal = ShellCommand::new("pontoon node label").arg(&node.name).arg(format!("{key}-"));
         format!("label {key} of node {} has no effect: {cure}; remove this label with {removal}", node.name)
     })

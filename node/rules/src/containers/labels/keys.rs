@@ -16,6 +16,8 @@ pub const ALLOW_LABEL: &str = "pontoon.allow";
 pub const MOVABLE_LABEL: &str = "pontoon.movable";
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
 pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
+/// Label with which a node refuses to relay.
+pub const RELAY_LABEL: &str = "pontoon.relay";
 
 /// Start of the keys of Pontoon's labels.
 pub(crate) const PREFIX: &str = "pontoon.";
@@ -30,12 +32,14 @@ pub(crate) enum KeyKind {
     Container,
     /// A label of networks.
     Network,
+    /// A label of nodes.
+    Node,
     /// No label, but a setting of a network. The text is the flag of `docker network create`.
     NetworkFlag(&'static str),
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 13] = [
+pub(crate) const KEYS: [(&str, KeyKind); 14] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
     (PUBLISH_NETWORK_LABEL, KeyKind::Container),
@@ -43,6 +47,7 @@ pub(crate) const KEYS: [(&str, KeyKind); 13] = [
     (MOVABLE_LABEL, KeyKind::Container),
     (PolicyMode::LABEL, KeyKind::Network),
     (ALLOW_ROUTERS, KeyKind::Network),
+    (RELAY_LABEL, KeyKind::Node),
     ("pontoon.discover", KeyKind::NetworkFlag(DISCOVER_FLAG)),
     ("pontoon.encrypted", KeyKind::NetworkFlag(ENCRYPTED_FLAG)),
     ("pontoon.internal", KeyKind::NetworkFlag("--internal")),
@@ -61,14 +66,19 @@ pub(crate) enum KeyPlace<'a> {
     Container,
     /// Among the labels of the network with this name.
     Network(&'a str),
-    /// Among the labels of a node, or among the options of a driver.
+    /// Among the labels of a node.
+    Node,
+    /// Among the options of a driver.
     Other,
 }
 
 impl KeyPlace<'_> {
     /// Returns whether labels of a kind belong at this place.
     fn takes(self, kind: KeyKind) -> bool {
-        matches!((self, kind), (Self::Container, KeyKind::Container) | (Self::Network(_), KeyKind::Network))
+        matches!(
+            (self, kind),
+            (Self::Container, KeyKind::Container) | (Self::Network(_), KeyKind::Network) | (Self::Node, KeyKind::Node)
+        )
     }
 
     /// Returns whether a key has an effect at this place.
@@ -86,7 +96,7 @@ impl KeyPlace<'_> {
         let Some((meant, kind)) = closest(key) else {
             let known: Vec<&str> = KEYS.iter().map(|&(known, _)| known).filter(|known| self.knows(known)).collect();
             return match self {
-                Self::Other => "Pontoon reads only labels of containers and networks".to_owned(),
+                Self::Other => "Pontoon reads only labels of containers, networks and nodes".to_owned(),
                 _ => format!("use one of {}", known.join(", ")),
             };
         };
@@ -95,6 +105,7 @@ impl KeyPlace<'_> {
             _ if self.takes(kind) => format!("write the label as {meant}=VALUE"),
             (KeyKind::Container, _) => format!("give containers the label {meant}"),
             (KeyKind::Network, _) => format!("give the network the label {meant}"),
+            (KeyKind::Node, _) => format!("give the node the label {meant}"),
             (KeyKind::NetworkFlag(ENCRYPTED_FLAG), Self::Network(name)) => {
                 format!("run {}", ShellCommand::new("pontoon network set").arg(name).option("--encrypted", "on"))
             }

@@ -10,8 +10,8 @@ use pontoon_proto::{ShellCommand, value};
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
+use crate::containers::labels::keys::RELAY_LABEL;
 use crate::dataplane::object::device_name;
-use crate::dataplane::relay::RELAY_LABEL;
 use crate::dataplane::wireguard::{TunnelTest, own};
 use crate::features::switching::missing_handshakes;
 
