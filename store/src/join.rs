@@ -228,6 +228,8 @@ pub struct JoinClient {
     pub host: DaemonIdentity,
     /// Source address of this connection, as the node sees the address. `None`: the node has an earlier version.
     pub seen_as: Option<IpAddr>,
+    /// True if the node is behind NAT. Its call back then does not show that the other nodes reach this host.
+    pub is_behind_nat: bool,
 }
 
 /// Reason not to use an address.
@@ -290,10 +292,11 @@ impl JoinClient {
             let answer =
                 timeout_at(end, client.hello(v1::HelloRequest {})).await.map_err(|_| late(address, deadline))?;
             let response = answer.map_err(|status| failed(address, &status))?.into_inner();
+            let is_behind_nat = response.behind_nat;
             let seen_as = response.caller_address.parse().ok();
             let host = identified_as(address, response, certified.key)?;
             match certified.check_time(wall_clock()) {
-                Ok(()) => Ok(Self { client, address, host, seen_as }),
+                Ok(()) => Ok(Self { client, address, host, seen_as, is_behind_nat }),
                 Err(problem) => {
                     let (ours, theirs) = (wall_clock().to_string(), host.time.to_string());
                     Err(AdmitError::Certificate { address, problem, ours, theirs })

@@ -118,11 +118,41 @@ fn a_node_behind_nat_moves_and_follows_its_new_address() -> Result<()> {
 }
 
 #[test]
+fn a_join_through_a_neighbour_notices_the_nat() -> Result<()> {
+    run_with(Options::default(), |cluster| {
+        let _home = Home::new(cluster, &[1, 2], Nat::KeepsPorts)?;
+        cluster.init()?;
+        cluster.cli(1).run(&format!("join {} --name h2", cluster.token()))?;
+
+        let joined = cluster.cli(2).run(&format!("join {} 192.168.1.20 --name h3", cluster.token()))?;
+        ensure!(joined["node"]["behind_nat"] == true, "{joined}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_server_that_advertises_a_private_address_admits_no_home() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        let _home = Home::new(cluster, &[1], Nat::KeepsPorts)?;
+        cluster.hosts()[0].netns.ip(&format!("addr add 172.31.0.5/24 dev {LAN_INTERFACE}"))?;
+        let created = cluster.cli(0).run("init --advertise 172.31.0.5 --name h1")?;
+
+        let join = format!("join {} 192.168.140.200 --name h2", created["join_token"].as_str().unwrap());
+        cluster.cli(1).refuses(&join, "ADVERTISE_UNREACHABLE", &["on h1, run pontoon node move"])?;
+
+        cluster.cli(0).run("node move --advertise 192.168.140.200 --data-addr 172.31.0.5")?;
+        let token = text(cluster, 0, "token create -q")?;
+        cluster.cli(1).run(&format!("join {} --name h2", token.trim()))?;
+        cluster.wait_all_ready()
+    })
+}
+
+#[test]
 fn join_takes_dns_names() -> Result<()> {
     run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
         cluster.init()?;
         with_hosts_file(cluster, 1, "192.168.140.200 server.test\n192.168.140.201 own.test\n127.0.1.1 local.test\n")?;
-        let join = format!("join {} server.test:7300 --name h2 --advertise", cluster.token());
+        let join = format!("join {} gone.test server.test:7300 --name h2 --advertise", cluster.token());
 
         cluster.cli(1).refuses(&format!("{join} local.test"), "INVALID_NODE_ADDRESS", &["loopback", "/etc/hosts"])?;
         let joined = cluster.cli(1).run(&format!("{join} own.test"))?;

@@ -70,16 +70,12 @@ pub(super) fn data_address(text: &str, advertise: SocketAddr) -> Result<IpAddr, 
     Ok(address)
 }
 
-/// Returns the addresses of other daemons. A DNS name stands for all its addresses.
-pub(super) async fn peer_addresses(texts: &[String]) -> Result<Vec<SocketAddr>, DaemonError> {
-    let mut addresses = Vec::new();
-    for text in texts {
-        match parse_address(text, DEFAULT_PEER_PORT) {
-            Ok(address) => addresses.push(address),
-            Err(error) => addresses.extend(look_up(text, DEFAULT_PEER_PORT, error).await?),
-        }
+/// Returns the addresses of another daemon. A DNS name stands for all its addresses.
+pub(super) async fn peer_addresses(text: &str) -> Result<Vec<SocketAddr>, DaemonError> {
+    match parse_address(text, DEFAULT_PEER_PORT) {
+        Ok(address) => Ok(vec![address]),
+        Err(error) => look_up(text, DEFAULT_PEER_PORT, error).await,
     }
-    Ok(addresses)
 }
 
 /// Returns the advertise address for an address, an interface or a DNS name. The cluster stores no name.
@@ -109,8 +105,8 @@ async fn look_up(text: &str, default_port: u16, no_address: DaemonError) -> Resu
     match host::resolve(name).await {
         Ok(addresses) => Ok(addresses.into_iter().map(|address| SocketAddr::new(address, port)).collect()),
         Err(error) => {
-            let message = format!("{}, and no name that this host resolves: {error}", no_address.message);
-            Err(DaemonError { message, ..no_address })
+            let message = format!("{text:?} is not an address, and this host cannot resolve the name: {error}");
+            Err(DaemonError { message, hint: format!("correct the name, or {}", no_address.hint), ..no_address })
         }
     }
 }

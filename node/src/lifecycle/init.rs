@@ -5,7 +5,7 @@ use std::net::{Ipv6Addr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{join_all, try_join_all};
 use ipnet::{Ipv4Net, Ipv6Net};
 use pontoon_proto::value::trimmed;
 use pontoon_proto::{JoinToken, v1};
@@ -182,7 +182,7 @@ async fn choose_pools(daemon: &Daemon, requested: &[v1::Pool]) -> Result<(Vec<Po
 
 /// Returns an error if one of the seed hosts already belongs to a cluster.
 async fn refuse_second_cluster(data: &DataDir, seeds: &[String]) -> Result<(), DaemonError> {
-    let seeds = peer_addresses(seeds).await?;
+    let seeds = try_join_all(Vec::from_iter(seeds.iter().map(|seed| peer_addresses(seed)))).await?.concat();
     let requests = seeds.iter().map(|seed| hello(data.key(), *seed, SEED_DEADLINE));
     let answers = join_all(requests).await;
 

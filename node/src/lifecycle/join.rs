@@ -81,7 +81,19 @@ async fn destination(request: &v1::JoinRequest) -> Result<(JoinToken, Vec<Socket
         DaemonError::new(ErrorKind::MalformedToken, format!("{error}"), hint)
     })?;
 
-    let mut peers = peer_addresses(&request.peers).await?;
+    let mut peers = Vec::new();
+    let mut unusable = None;
+    for text in &request.peers {
+        match peer_addresses(text).await {
+            Ok(addresses) => peers.extend(addresses),
+            Err(error) => unusable = unusable.or(Some(error)),
+        }
+    }
+
+    // The name of a former node must not spoil a list that has another node.
+    if let Some(error) = unusable.filter(|_| peers.is_empty()) {
+        return Err(error);
+    }
     peers.extend(&token.addresses);
     Ok((token, peers))
 }
@@ -114,7 +126,7 @@ async fn ask_for_admission(
     };
     let mut entrant = entrant(&request.name, advertise, &request.data_addr)?;
     entrant.voter_only = request.voter_only;
-    entrant.behind_nat = request.behind_nat;
+    entrant.behind_nat = request.behind_nat || client.is_behind_nat && !request.voter_only;
     if request.name.is_empty() && !request.replaces.is_empty() {
         // The node takes over the name of the replaced node.
         entrant.name = String::new();
@@ -126,7 +138,7 @@ async fn ask_for_admission(
     let attempt = data.attempt()?;
     let node = admit_command(data, &entrant, None, attempt);
     let lacks_wireguard = !node.wireguard && !node.voter_only;
-    let admitted = admit(&mut client, node, &token).await?;
+    let admitted = admit(&mut client, data.key(), node, &token).await?;
     Ok(Admission { admitted, peer, warning, lacks_wireguard })
 }
 
@@ -169,7 +181,12 @@ fn plain_networks(state: &State, node: &Node) -> Vec<String> {
 
 /// Requests the admission. If the cluster cannot call this host back, the source address that the cluster sees tells
 /// NAT from a closed port.
-async fn admit(client: &mut JoinClient, node: AdmitNode, token: &JoinToken) -> Result<Admitted, DaemonError> {
+async fn admit(
+    client: &mut JoinClient,
+    me: &NodeKey,
+    node: AdmitNode,
+    token: &JoinToken,
+) -> Result<Admitted, DaemonError> {
     let error = match admit_with_retries(client, &node, token).await {
         Err(error) if error.is(ErrorKind::AdvertiseUnreachable) => error,
         answer => return answer,
@@ -190,6 +207,14 @@ async fn admit(client: &mut JoinClient, node: AdmitNode, token: &JoinToken) -> R
         // With a foreign advertise address, the user expects a forwarded port.
         Some(seen) if !is_own(node.advertise.ip()) => {
             format!("this host is behind the NAT of {seen}: forward {port}/tcp to this host, or omit --advertise")
+        }
+        // After the admission, the node would call only the advertise addresses.
+        Some(seen) if !token.addresses.is_empty() && first_client(&token.addresses, me, token).await.is_err() => {
+            format!(
+                "this host is behind the NAT of {seen}, and reaches no address in the token: on {}, run pontoon node move \
+             --advertise PUBLIC --data-addr PRIVATE, and join with a new token",
+                client.host.name
+            )
         }
         Some(seen) => {
             info!(public = %seen, private = %node.advertise.ip(), "this host is behind NAT");
@@ -225,21 +250,24 @@ async fn admit_with_retries(
     }
 }
 
-/// Returns a client for the first address at which a node of the token's cluster answers.
+/// Returns a client for the first address at which a node of the token's cluster answers. A node behind NAT is the
+/// last choice.
 async fn first_client(
     peers: &[SocketAddr],
     me: &NodeKey,
     token: &JoinToken,
 ) -> Result<(JoinClient, SocketAddr), DaemonError> {
     let mut errors = Vec::new();
+    let mut neighbour = None;
     for peer in peers {
         match JoinClient::connect(me, *peer, token, HELLO_DEADLINE).await {
+            Ok(client) if client.is_behind_nat => neighbour = neighbour.or(Some((client, *peer))),
             Ok(client) => return Ok((client, *peer)),
             Err(error) => errors.push(error),
         }
     }
 
-    Err(contact_error(peers, me, &errors))
+    neighbour.ok_or_else(|| contact_error(peers, me, &errors))
 }
 
 /// Returns one error for the failed connections to all addresses.

@@ -149,6 +149,10 @@ impl StoreSlot {
             let node = store.node();
             Some(store.state().nodes.get(&node)?.name.clone())
         };
+        let is_behind_nat = |store: &Store| {
+            let node = store.node();
+            store.observes() && store.state().nodes.get(&node).is_some_and(|own| own.behind_nat)
+        };
         v1::HelloResponse {
             cluster_id: store.as_ref().map(|store| store.cluster().to_string()).unwrap_or_default(),
             node_id: store.as_ref().map_or(0, |store| store.node().0),
@@ -156,6 +160,7 @@ impl StoreSlot {
             time_ms: (self.clock)().0,
             raft_id: store.as_ref().map_or(0, |store| store.id().0),
             process: process(),
+            behind_nat: store.as_ref().is_some_and(is_behind_nat),
             caller_address: caller.map(|address| address.to_string()).unwrap_or_default(),
         }
     }

@@ -335,7 +335,11 @@ impl Action for SetVoting {
         let node = Node { voting, ..change.node(id)?.clone() };
         if node.behind_nat && voting != Voting::Demoted {
             let message = format!("node {} cannot vote: the leader cannot connect to a node behind NAT", node.name);
-            return Err(Rejection::new(Reason::InvalidNodeAddress, message, "let the host join without --behind-nat"));
+            return Err(Rejection::new(
+                Reason::InvalidNodeAddress,
+                message,
+                "let the host join again with an address that the other nodes reach",
+            ));
         }
 
         let others = || change.state.nodes.values().filter(|other| other.id != id);
