@@ -266,6 +266,7 @@ impl Action for ConfigureNetwork {
 
         if network.encrypted && !old.encrypted {
             network.mtu = network.mtu.min(change.choose_mtu(&shown, WantedMtu::Auto, &network.subnets, true)?);
+            network.mtu_auto |= change.state.encrypts_for_nat();
         }
         if let Some(mtu) = self.mtu {
             network.mtu = change.choose_mtu(&shown, mtu, &network.subnets, network.needs_tunnel())?;

@@ -299,7 +299,12 @@ fn a_node_behind_nat_makes_new_networks_encrypted() {
     world.ok(world.keyed(4, tunnel(4)));
     let network = world.network(named("default"));
     assert_eq!((network.encrypted, network.mtu, network.mtu_auto), (true, 1390, true));
-    assert!(!world.network(with("plain", false)).encrypted);
+
+    let plain = world.network(with("plain", false));
+    assert!(!plain.encrypted && !plain.mtu_auto);
+    world.ok(world.switches(&plain, true, &[]));
+    assert!(world.state.networks[&plain.id].mtu_auto);
+
     assert!(!world.network(CreateNetwork { mtu: Some(1450), ..named("large") }).encrypted);
     assert!(!world.at_level(RELAYS - 1).network(named("old-level")).encrypted);
 }
