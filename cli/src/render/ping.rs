@@ -54,12 +54,17 @@ pub(crate) fn verdict(answer: &PingResponse) -> (Level, String) {
 
 /// Returns whether the target is on this node, without a container that could test the way to the target.
 fn is_untested(answer: &PingResponse) -> bool {
-    answer.from == answer.to && answer.sender.is_empty()
+    is_local(answer) && answer.sender.is_empty()
+}
+
+/// Returns whether the target is on the asked node. Two homes can have the same address.
+fn is_local(answer: &PingResponse) -> bool {
+    answer.from == answer.to && !answer.other_node
 }
 
 fn way(answer: &PingResponse) -> String {
     let PingResponse { from, to, vni, port, sender, .. } = answer;
-    if from == to {
+    if is_local(answer) {
         return "bridge of the network on this node".to_owned();
     }
     if *port == 0 {
@@ -71,6 +76,9 @@ fn way(answer: &PingResponse) -> String {
         (false, true) => format!("VXLAN {vni} inside WireGuard"),
         (false, false) => format!("VXLAN {vni}"),
     };
+    if !answer.relay.is_empty() {
+        return format!("{tunnel} through {}", answer.relay);
+    }
     format!("{tunnel} from {from} to {to}, UDP port {port}")
 }
 
@@ -95,6 +103,8 @@ mod tests {
         let endpoint = Endpoint { name: "centos2".into(), ..Endpoint::default() };
         PingResponse {
             encrypted: false,
+            relay: String::new(),
+            other_node: false,
             cause: String::new(),
             node_name: "host2".into(),
             container: Some(EndpointView { endpoint: Some(endpoint), ..EndpointView::default() }),

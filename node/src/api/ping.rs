@@ -41,6 +41,10 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
         plan.ok_or_else(|| unknown(&request))
     })?;
 
+    if response.encrypted {
+        response.relay = member.monitors.relay.relay_name(&member.store().state(), node.id).unwrap_or_default();
+    }
+
     // Without a majority, the state has the old namespace of a restarted container.
     let is_current =
         |sender: &Sender| kernel::sandbox(&sender.sandbox.netns).is_ok_and(|now| now.key == sender.sandbox.key);
@@ -95,6 +99,7 @@ impl PingPlan {
         let node = state.nodes.get(&node_id)?.clone();
         response.node_name = node.name.clone();
         response.to = node.data_addr.to_string();
+        response.other_node = node.id != me;
         Some(Self { response, node, sender, tunnel })
     }
 }

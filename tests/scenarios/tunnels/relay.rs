@@ -127,6 +127,7 @@ fn features_and_diagnosis_work_through_a_relay() -> Result<()> {
         ensure!(scrape(cluster, 0)?.get("pontoon_relayed_bytes_total")? > 0.0);
         ensure!(scrape(cluster, 1)?.get(r#"pontoon_tunnel_relayed{node="h3",through="h1"}"#)? == 1.0);
         is_well(cluster, 1)?;
+        ensure!(text(cluster, 1, "ping c3")?.contains("inside WireGuard through h1"));
 
         cli.run("policy mode app enforce")?;
         two.to(&three.addresses).is_closed(&three.server)?;

@@ -235,9 +235,8 @@ impl PathPlan {
         let overhead = state.overhead_of(network);
         let sizes = sizes_up_to(network.mtu + overhead, &[]).into_iter().map(|size| size - overhead).collect();
 
-        let relay =
-            member.monitors.relay.relayed().remove(&peer.node).filter(|_| matches!(carrier, Carrier::Tunnel(_)));
-        let relay = relay.and_then(|id| state.nodes.get(&id)).map(|node| node.name.clone()).unwrap_or_default();
+        let is_tunnel = matches!(carrier, Carrier::Tunnel(_));
+        let relay = member.monitors.relay.relay_name(&state, peer.node).filter(|_| is_tunnel).unwrap_or_default();
         Some(Self { carrier, sizes, port, underlay, relay })
     }
 

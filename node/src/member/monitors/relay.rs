@@ -17,6 +17,7 @@ use pontoon_rules::features::relay::{self, Moment, Paths, RoundResults};
 use pontoon_store::StoreSlot;
 use pontoon_store::model::encryption::Slot;
 use pontoon_store::model::id::NodeId;
+use pontoon_store::model::state::State;
 use pontoon_store::rt::{wall_clock, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
@@ -51,6 +52,11 @@ impl ChosenPaths {
     /// Returns the nodes that answer through a relay, each with the relay.
     pub(crate) fn relayed(&self) -> BTreeMap<NodeId, NodeId> {
         self.relayed.lock().clone()
+    }
+
+    /// Returns the name of the relay through which a node answers.
+    pub(crate) fn relay_name(&self, state: &State, node: NodeId) -> Option<String> {
+        Some(state.nodes.get(self.relayed.lock().get(&node)?)?.name.clone())
     }
 }
 

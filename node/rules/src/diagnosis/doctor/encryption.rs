@@ -157,12 +157,19 @@ pub fn tunnel(state: &State, me: NodeId, other: NodeId, tunnels: &TunnelTest) ->
     }
 
     let rotate = ShellCommand::new("pontoon node rotate-key").arg(name);
+    let own_port = own_tunnel.port_of(slot);
+    let there = format!("{} on {name}", peer_tunnel.port_of(slot));
+    let here = format!("{own_port} on this host ({})", open_port("udp", own_port));
+    // A host behind NAT receives only replies.
+    let places = match (state.nodes.get(&me)?.behind_nat, node.behind_nat) {
+        (true, _) => there,
+        (_, true) => here,
+        _ => format!("{there} and {here}"),
+    };
+
     let cure = format!(
-        "allow UDP port {} on {name} and {} on this host ({}); run pontoon doctor on {name}, which checks the key there; \
-         if a clock was set back, WireGuard takes handshakes for replays: run {rotate}",
-        peer_tunnel.port_of(slot),
-        own_tunnel.port_of(slot),
-        open_port("udp", own_tunnel.port_of(slot))
+        "allow UDP port {places}, and the other tunnel port for key rotations; run pontoon doctor on {name}, which checks \
+         the key there; if a clock was set back, WireGuard takes handshakes for replays: run {rotate}"
     );
     Some(Finding::failure(Check::Encryption, evidence, cure).about(name))
 }
