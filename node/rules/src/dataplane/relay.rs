@@ -20,6 +20,7 @@ use pontoon_model::state::State;
 use pontoon_model::voters::MAX_NODES;
 use pontoon_proto::value;
 
+use super::object::{Address, Place};
 use super::wireguard;
 use crate::containers::labels::keys::RELAY_LABEL;
 
@@ -122,6 +123,12 @@ impl Mesh {
 
         [single(None), through_me, through_peer.map(|address| address.trunc())].into_iter().flatten()
     }
+}
+
+/// Returns whether an address is a transit address. The device has further addresses, so the removal of this address takes
+/// only the route to its own subnet along.
+pub(crate) fn is_transit(address: &Address) -> bool {
+    address.place == Place::Overlay && IpNet::V4(TRANSIT_RANGE).contains(&address.address)
 }
 
 /// Returns whether the labels of a node let the node relay. Traffic can cost money, so an unclear value refuses.

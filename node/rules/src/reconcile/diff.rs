@@ -12,6 +12,7 @@ use crate::dataplane::object::{
     Address, Bridge, BridgeUse, Key, Object, Place, Route, Scope, SubnetRoute, Veth, Vxlan, WireGuard, device_name,
 };
 use crate::dataplane::observed::{Observed, SandboxState};
+use crate::dataplane::relay::is_transit;
 
 /// Step that creates, changes or removes one object in the kernel. The step contains the complete object, so the
 /// execution makes no decisions.
@@ -316,6 +317,7 @@ impl Gone {
                     self.interfaces.insert((Place::Sandbox(sandbox.clone()), peer.ifname.clone()));
                 }
             }
+            Object::Address(address) if is_transit(address) => {}
             // The kernel removes an address together with the routes through its subnet.
             Object::Address(address) => {
                 self.addresses.insert((address.place.clone(), address.ifname.clone()));

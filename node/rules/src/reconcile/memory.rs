@@ -10,6 +10,7 @@ use crate::dataplane::desired::Desired;
 use crate::dataplane::nft::Table;
 use crate::dataplane::object::{Address, BridgeUse, Flood, Key, Object, Place, Route, Veth, device_name, slot_named};
 use crate::dataplane::observed::{HostFacts, Observed, SandboxState};
+use crate::dataplane::relay::is_transit;
 
 /// State of the kernel.
 #[derive(Debug, Clone, Default)]
@@ -133,6 +134,9 @@ impl Memory {
                 if let Some((place, ifname)) = peer_of(&veth) {
                     self.lose_interface(&place, &ifname);
                 }
+            }
+            Object::Address(address) if is_transit(&address) => {
+                self.objects.remove(&Key::SubnetRoute(address.place, address.ifname, address.address.trunc()));
             }
             Object::Address(address) => self.lose_address(&address),
             _ => {}

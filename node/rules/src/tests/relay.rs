@@ -195,6 +195,15 @@ fn a_relay_changes_one_route_and_one_peer_and_a_new_daemon_adopts_both() {
 }
 
 #[test]
+fn the_route_to_a_removed_relay_goes_in_the_same_pass() {
+    let mut kernel = Memory::default();
+    settle(&mut kernel, &want(&cluster(3, 0)));
+
+    let steps = texts(&settle(&mut kernel, &want(&cluster(2, 0))));
+    assert!(steps.contains(&"remove route to 100.64.0.3 dev pontoon_wg0".to_owned()), "{steps:#?}");
+}
+
+#[test]
 fn the_state_of_a_relay_grows_in_proportion_to_the_nodes() {
     let entries = |nodes| -> usize {
         let size = |object: &Object| if let Object::WireGuardPeer(peer) = object { peer.allowed.len() } else { 1 };
