@@ -13,7 +13,7 @@ use serde_json::json;
 use super::forgery::capture;
 use super::{SOON, shell};
 use crate::docker::recipes::{Reader, read};
-use crate::doctor::{finds, is_well};
+use crate::doctor::is_well;
 use crate::events::has_events;
 use crate::metrics::scrape;
 use crate::nat::{form_without_options, with_hosts_file};
@@ -256,7 +256,7 @@ fn the_second_relay_takes_over_and_can_refuse() -> Result<()> {
         goes_through(cluster, "h1")?;
 
         cluster.cli(0).run("node label h1 pontoon.relay=off")?;
-        finds(cluster, 1, "encryption", "warning", "h3", &["silent"])?;
+        shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["h3 is silent", "no relay connects"]))?;
         ends[0].netns.cannot_reach(ends[1].addresses[0])
     })
 }

@@ -213,9 +213,11 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
     };
     let earlier = TunnelTest { time: Timestamp(179_999), ..look.clone() };
     assert_eq!((earlier.live_peers(&state, ME), look.live_peers(&state, ME)), ([NodeId(3)].into(), [].into()));
-    for (behind_nat, silent) in
-        [(3, "1970-01-01T00:00:00Z; allow UDP port 51871 on node3"), (1, "both nodes are behind NAT")]
-    {
+    for (behind_nat, silent) in [
+        (2, "allow UDP port 51871 on node3 and 51871 on this host"),
+        (3, "1970-01-01T00:00:00Z; allow UDP port 51871 on this host"),
+        (1, "both nodes are behind NAT"),
+    ] {
         node_mut(&mut state, behind_nat).behind_nat = true;
         contain(
             &told((1..4).filter_map(|id| doctor::tunnel(&state, ME, NodeId(id), &look))),
