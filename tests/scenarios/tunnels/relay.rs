@@ -22,8 +22,8 @@ use crate::restart::nothing_to_mend;
 use crate::services::{Member, PUBLISHED, create, from_outside, items, mentions, shows, sysctl};
 use crate::verdict::text;
 
-/// Time limit for a change of the path. In the emulator, the limit covers the pause between two attempts at a hole.
-const PATIENCE: Duration = Duration::from_secs(50);
+/// Time limit for a change of the path. In the emulator, the limit covers the manual's four minutes.
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// Forms the cluster, and attaches `c2` on the second host and `c3` on the third host to a new network.
 fn populate(cluster: &Cluster, flags: &str) -> Result<[Member; 2]> {
@@ -236,7 +236,7 @@ fn routers_without_a_filter_get_a_hole_also_after_a_new_address() -> Result<()> 
         homes[1].renumber()?;
         connects(ends, "a new address")?;
 
-        // The old tunnel has occupied the port in the other router, so only the attempt after the pause can succeed.
+        // The old tunnel has occupied the port in the other router, so only an attempt after a full pause succeeds.
         becomes_direct(cluster)?;
         ends[0].netns.reaches(ends[1].addresses[0], 3)
     })
