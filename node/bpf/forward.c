@@ -2,7 +2,7 @@
 //
 // The programs run at the tc ingress of the ports of the overlay bridges. They forward only frames that the guard table
 // would accept (node/rules/src/dataplane/guard.rs). All other frames continue to the guard table and the bridge.
-// On a network with a policy, they forward only flows that the guard table has just passed (docs/decisions/policy.md).
+// On a network with a policy, they only repeat the guard table's recent verdicts (docs/decisions/policy.md).
 //
 // `make bpf` compiles this file to forward.o. The licence is the project's, MIT OR Apache-2.0: the programs call no
 // helper that the kernel reserves for programs under the GPL.
@@ -24,10 +24,13 @@
 #define TO_BRIDGE TC_ACT_UNSPEC
 // Number of bytes that the programs read of a transport header: the ports of UDP, or the type of ICMPv6.
 #define TRANSPORT_BYTES 4
-// Place of TCP's flags, and the flag SYN.
+// Place of TCP's flags, and two of the flags.
 #define TCP_FLAGS 13
 #define TCP_SYN 2
-// Time for which a verdict of the guard table holds for a flow, in nanoseconds.
+#define TCP_ACK 16
+// Protocol in the key of a grant. It does not fit into an IP header, so no flow has the key of a grant.
+#define GRANT 0x100
+// VERDICT_LIFE of node/rules/src/dataplane/fast_path.rs, in nanoseconds.
 #define VERDICT_LIFE 100000000
 // Value of `tc_index` in a frame that has skipped the guard table.
 #define SKIPPED 0x5054
@@ -50,12 +53,14 @@ struct station {
     __u16 zero;
 };
 
+enum policy { OFF, AUDITED, ENFORCED };
+
 // Network of a port, with the MAC and the addresses of its container. Missing values are zero.
 struct port {
     struct station station;
     __u32 ipv4;
     __u32 ipv6[4];
-    __u32 policed;
+    enum policy policy;
     // Netmask of the IPv4 subnet, only for a host link.
     __u32 link_mask;
 };
@@ -68,9 +73,19 @@ struct shortcut {
 // Everything of a frame that a policy looks at. Addresses matter only for a host link, whose own host checks each frame.
 struct flow {
     __u32 in, out;
-    __u16 macs[6];
+    __u16 to[3], from[3];
     __u16 type, protocol;
-    __u32 ports;
+    __u16 from_port, to_port;
+};
+
+enum packet {
+    // Only the guard table can judge the packet: a fragment, or a protocol besides TCP and UDP.
+    UNUSUAL,
+    DATAGRAM,
+    // TCP with SYN, and without ACK.
+    OPENING,
+    // Any other segment of TCP.
+    SEGMENT,
 };
 
 enum program { FROM_CONTAINER, FROM_TUNNEL };
@@ -85,7 +100,7 @@ struct map PORTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(__u32), sizeof(struct 
 // Outgoing port of each MAC. The size is MAX_SHORTCUTS of node/rules/src/dataplane/fast_path.rs.
 struct map SHORTCUTS SEC("maps") = {BPF_MAP_TYPE_HASH, sizeof(struct station), sizeof(struct shortcut), 32768,
                                     BPF_F_NO_PREALLOC};
-// Time at which the guard table has last passed a frame of each flow.
+// Time at which the guard table has last passed a frame of each flow, and an opening segment of each grant.
 struct map VERDICTS SEC("maps") = {BPF_MAP_TYPE_LRU_HASH, sizeof(struct flow), sizeof(__u64), 8192, 0};
 struct map COUNTERS SEC("maps") = {BPF_MAP_TYPE_PERCPU_ARRAY, sizeof(__u32), sizeof(__u64), 2, 0};
 // The kernel empties this map when the daemon ends. The filters stay, and then pass every frame to the bridge.
@@ -139,36 +154,84 @@ INLINE int is_plain6(const struct ipv6hdr *ip, const void *end, const struct por
     return ip->nexthdr == IPPROTO_TCP || (ip->nexthdr == IPPROTO_UDP && !is_dhcp_reply((const __u16 *)transport));
 }
 
-// Reads the flow of a frame. Fails for the start of a TCP connection, for fragments, and for protocols besides TCP and UDP.
-INLINE int read_flow(const struct ethernet *frame, const void *end, struct flow *flow) {
+// Returns the kind of a frame's packet. Completes `flow` unless the packet is unusual.
+INLINE enum packet read_flow(const struct ethernet *frame, const void *end, struct flow *flow) {
     const struct iphdr *ip4 = (const void *)(frame + 1);
     const struct ipv6hdr *ip6 = (const void *)(frame + 1);
     const __u8 *transport = (const __u8 *)(ip4 + 1);
     if ((const void *)transport > end)
-        return 0;
+        return UNUSUAL;
     if (frame->type == NET16(ETH_P_IP) && ip4->ihl == 5 && !(ip4->frag_off & NET16(0x3fff))) {
         flow->protocol = ip4->protocol;
     } else if (frame->type == NET16(ETH_P_IPV6) && (const void *)(ip6 + 1) <= end) {
         transport = (const __u8 *)(ip6 + 1);
         flow->protocol = ip6->nexthdr;
     } else {
-        return 0;
+        return UNUSUAL;
     }
     if ((const void *)transport + TRANSPORT_BYTES > end)
-        return 0;
-    __builtin_memcpy(flow->macs, frame, sizeof(flow->macs));
+        return UNUSUAL;
+
+    __builtin_memcpy(flow->to, frame->to, sizeof(flow->to));
+    __builtin_memcpy(flow->from, frame->from, sizeof(flow->from));
     flow->type = frame->type;
-    flow->ports = *(const __u32 *)transport;
-    if (flow->protocol != IPPROTO_TCP)
-        return flow->protocol == IPPROTO_UDP;
-    return (const void *)transport + TCP_FLAGS + 1 <= end && !(transport[TCP_FLAGS] & TCP_SYN);
+    flow->from_port = ((const __u16 *)transport)[0];
+    flow->to_port = ((const __u16 *)transport)[1];
+
+    if (flow->protocol == IPPROTO_UDP)
+        return DATAGRAM;
+    if (flow->protocol != IPPROTO_TCP || (const void *)transport + TCP_FLAGS + 1 > end)
+        return UNUSUAL;
+    return (transport[TCP_FLAGS] & (TCP_SYN | TCP_ACK)) == TCP_SYN ? OPENING : SEGMENT;
+}
+
+// Returns the flow of the answers.
+INLINE struct flow reversed(struct flow flow) {
+    struct flow back = {flow.out, flow.in, .type = flow.type, flow.protocol, flow.to_port, flow.from_port};
+    __builtin_memcpy(back.to, flow.from, sizeof(back.to));
+    __builtin_memcpy(back.from, flow.to, sizeof(back.from));
+    return back;
+}
+
+// Returns the key of a grant: all TCP connections from a flow's sender to this port of its receiver.
+INLINE struct flow grant(struct flow flow) {
+    flow.protocol = GRANT;
+    flow.from_port = 0;
+    return flow;
+}
+
+INLINE int has_passed(struct flow key) {
+    const __u64 *time = map_lookup(&VERDICTS, &key);
+    return time && now() - *time <= VERDICT_LIFE;
+}
+
+// Returns whether the guard table would pass a packet. The guard has no state for TCP: with a grant, it passes each
+// segment of the client, and each segment of the server that opens no connection.
+INLINE int is_allowed(struct flow flow, enum packet packet) {
+    switch (packet) {
+    case DATAGRAM:
+        return has_passed(flow);
+    case OPENING:
+        return has_passed(grant(flow));
+    case SEGMENT:
+        return has_passed(flow) || has_passed(grant(flow)) || has_passed(grant(reversed(flow)));
+    default:
+        return 0;
+    }
+}
+
+// Returns whether a passed opening segment from this port proves a grant. An audit passes every segment. The rights of
+// a host link depend on addresses; under a policy, PORTS lacks such a link.
+INLINE int proves_grant(__u32 ifindex) {
+    const struct port *port = map_lookup(&PORTS, &ifindex);
+    return port && port->policy == ENFORCED;
 }
 
 // The frame leaves through the port as a frame of the bridge does, so that it overtakes no such frame of its flow.
 INLINE int forward_policed(struct __sk_buff *skb, const struct ethernet *frame, const void *end, __u32 out) {
     struct flow flow = {skb->ifindex, out};
-    const __u64 *passed = read_flow(frame, end, &flow) ? map_lookup(&VERDICTS, &flow) : 0;
-    if (!passed || now() - *passed > VERDICT_LIFE)
+    enum packet packet = read_flow(frame, end, &flow);
+    if (!is_allowed(flow, packet))
         return TO_BRIDGE;
     count(FORWARDED);
     skb->tc_index = SKIPPED;
@@ -185,7 +248,7 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     if (from == FROM_TUNNEL) {
         __u32 ip = skb->protocol == NET16(ETH_P_IP) ? sizeof(struct iphdr) : sizeof(struct ipv6hdr);
         __u32 headers = sizeof(struct ethernet) + ip + TRANSPORT_BYTES;
-        if (port->policed && skb->len > headers - TRANSPORT_BYTES + TCP_FLAGS)
+        if (port->policy != OFF && skb->len > headers - TRANSPORT_BYTES + TCP_FLAGS)
             headers += TCP_FLAGS + 1 - TRANSPORT_BYTES;
         if ((void *)(long)skb->data + headers > (void *)(long)skb->data_end)
             pull_data(skb, headers);
@@ -210,7 +273,7 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     // As on a bridge, no frame leaves by its incoming port.
     if (!shortcut || shortcut->ifindex == ifindex)
         return TO_BRIDGE;
-    if (port->policed)
+    if (port->policy != OFF)
         return forward_policed(skb, frame, end, shortcut->ifindex);
     count(FORWARDED);
     if (!shortcut->local) {
@@ -238,16 +301,22 @@ SEC("classifier") int pontoon_tunnel(struct __sk_buff *skb) {
     return TO_BRIDGE;
 }
 
-// The filter at the egress of the ports of a network with a policy. Records the flows that come from the bridge.
+// The filter at the egress of the ports of a network with a policy. Records the verdicts on the bridge's frames. A frame
+// of the fast path must renew no verdict, or a busy flow would outlast its rule.
 SEC("classifier") int pontoon_passed(struct __sk_buff *skb) {
     if (skb->tc_index == SKIPPED) {
         skb->tc_index = 0;
         return TC_ACT_UNSPEC;
     }
+
     struct flow flow = {skb->ingress_ifindex, skb->ifindex};
+    enum packet packet = read_flow((void *)(long)skb->data, (void *)(long)skb->data_end, &flow);
+    if (skb->vlan_present || packet == UNUSUAL || (packet == OPENING && !proves_grant(flow.in)))
+        return TC_ACT_UNSPEC;
+
+    struct flow key = packet == OPENING ? grant(flow) : flow;
     __u64 time = now();
-    if (!skb->vlan_present && read_flow((void *)(long)skb->data, (void *)(long)skb->data_end, &flow))
-        map_update(&VERDICTS, &flow, &time, BPF_ANY);
+    map_update(&VERDICTS, &key, &time, BPF_ANY);
     return TC_ACT_UNSPEC;
 }
 

@@ -6,8 +6,10 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 busybox=$target/engines/bookworm/usr/bin/busybox
-filter=${FILTER:-kernels::,equal_those_of_wg}     # parts of the names of the scenarios
-limit=${LIMIT:-1800}                              # for each kernel, in seconds
+# Parts of the names of the scenarios.
+filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model}
+# For each kernel, in seconds.
+limit=${LIMIT:-2700}
 
 # Makes the initramfs: busybox, the script `init`, and the modules that `init` needs for the guest's root folder.
 initramfs() {

@@ -5,6 +5,7 @@ mod engines;
 mod evasion;
 mod failures;
 mod frames;
+mod grants;
 mod jobs;
 mod model;
 
@@ -133,7 +134,8 @@ fn services_hosts_and_outside_clients_need_rules_and_published_ports_do_not() ->
             let rule = allow(cluster, from, to, SERVED)?;
             answers(target).with_context(|| format!("from {from} to {to}"))?;
             let others: Vec<_> = ways.iter().filter(|way| way.0 != *from).collect();
-            in_parallel(&others, |(_, _, target, server)| target.is_closed(server))
+            let others_are_closed = || in_parallel(&others, |(_, _, target, server)| target.is_closed(server));
+            grants::while_connecting(std::slice::from_ref(target), others_are_closed)
                 .with_context(|| format!("with a rule from {from} to {to}"))?;
             cli.run(&format!("policy rm app {rule}"))?;
         }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1::policy_service_server::PolicyService;
 use pontoon_proto::{ShellCommand, v1};
+use pontoon_rules::dataplane::fast_path::VERDICT_LIFE;
 use pontoon_rules::features::multicast::hosts;
 use pontoon_rules::features::policy::{Policy, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
@@ -12,6 +13,7 @@ use pontoon_store::model::id::{NetworkId, RuleId};
 use pontoon_store::model::object::Network;
 use pontoon_store::model::policy::{CreateRule, Peers, PolicyMode, PolicyRule, RemoveRules, SetPolicyMode, Traffic};
 use pontoon_store::model::rejection::Reason;
+use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use super::access::origin;
@@ -94,6 +96,9 @@ impl PolicyService for Policies {
 
         let command = |network| Command::RemoveRules(RemoveRules { network, rules });
         let written = self.write(&request, network, command).await?;
+
+        // No connection of a removed rule may pass after the answer.
+        sleep(VERDICT_LIFE).await;
         Ok(Response::new(v1::PolicyResponse { policy, warnings: written.host_warnings }))
     }
 

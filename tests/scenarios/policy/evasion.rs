@@ -10,6 +10,7 @@ use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::{elapse, wait_for};
 
 use super::frames::{self, Tap};
+use super::grants::while_connecting;
 use super::{SERVED, allow, answers, are_closed, guard, in_parallel, on_enforced};
 use crate::services::traffic::{PORT, Server, Target};
 use crate::services::{Member, SOON, sysctl};
@@ -26,8 +27,9 @@ fn with_servers(scenario: impl FnOnce(&Cluster, &Member, &[Member; 2]) -> Result
         let server = |host, name| Member::attach(cluster, host, name, "app", "--alias db");
         let servers = [server(0, "near")?, server(1, "far")?];
         allow(cluster, "web", "alias=db", &format!("{SERVED},7000-7999,7000-7999/udp"))?;
-        servers.iter().try_for_each(|server| answers(&web.to(&server.addresses)))?;
-        scenario(cluster, &web, &servers)
+        let allowed = servers.each_ref().map(|server| web.to(&server.addresses));
+        allowed.iter().try_for_each(answers)?;
+        while_connecting(&allowed, || scenario(cluster, &web, &servers))
     })
 }
 
@@ -37,6 +39,7 @@ fn early_packets_forged_addresses_and_odd_frames_gain_nothing() -> Result<()> {
         let guest = the_first_packet_is_checked(cluster, web, servers)?;
         another_identity_gains_nothing(&guest, web, servers)?;
         servers.iter().try_for_each(|server| web.to(&server.addresses).carries_large_messages())?;
+        servers.iter().try_for_each(|server| frames::a_grant_covers_only_its_port(web, server))?;
         frames::headers_hide_no_port(cluster, web, servers)
     })
 }

@@ -17,6 +17,9 @@ use crate::services::{Member, SOON};
 const FORBIDDEN: u16 = 9;
 /// Length of a datagram's payload: the padded name of its shape.
 const PAYLOAD: usize = 32;
+/// Flags of TCP.
+const SYN: u8 = 0x02;
+const ACK: u8 = 0x10;
 
 /// Headers before UDP, in hexadecimal. `1f90` is the allowed port, where a careless parser would look.
 enum Headers {
@@ -99,6 +102,13 @@ impl Tap {
         self.send(&self.frame(to, headers, 17, &bytes(&udp)?)?)
     }
 
+    /// Sends a segment of TCP without a checksum, so that the receiver does not answer.
+    fn send_segment(&self, to: &Self, [from_port, to_port]: [u16; 2], flags: u8, text: &str) -> Result<()> {
+        let header = bytes(&format!("{from_port:04x} {to_port:04x} 00000001 00000000 50{flags:02x} ffff 0000 0000"))?;
+        let segment = [header, format!("{text:PAYLOAD$}").into_bytes()].concat();
+        self.send(&self.frame(to, &SHAPES[0].2, 6, &segment)?)
+    }
+
     /// Sends a SYN from the allowed port, with its flags in a second fragment (RFC 1858). The padding of the first frame
     /// looks like the flag ACK.
     fn send_split_syn(&self, to: &Self) -> Result<()> {
@@ -161,10 +171,40 @@ pub(super) fn headers_hide_no_port(cluster: &Cluster, client: &Member, servers: 
             caller.send_split_syn(&Tap::open(client)?)?;
             let leaks = leaks(client, server).context(mode)?;
             ensure!(leaks.len() == expected, "in the mode {mode}, {} gets {leaks:?}", server.netns.name());
-            // Byte 23 has the protocol of IPv4, and byte 47 has the flags of TCP.
-            let is_accepted = caller.receive().any(|frame| frame[23] == 6 && frame.get(47) == Some(&0x12));
+            // Byte 23 has the protocol of IPv4, and the header of TCP begins at byte 34.
+            let is_syn_ack = |frame: &[u8]| frame[23] == 6 && frame.get(47) == Some(&(SYN | ACK));
+            let is_accepted = caller.receive().any(|frame| is_syn_ack(&frame) && frame[36..38] == PORT.to_be_bytes());
             ensure!(is_accepted == (mode == "off"), "in the mode {mode}, a split SYN gets an answer: {is_accepted}");
         }
+    }
+    Ok(())
+}
+
+/// Sends forbidden segments that resemble an allowed connection, each directly after an allowed SYN.
+pub(super) fn a_grant_covers_only_its_port(client: &Member, server: &Member) -> Result<()> {
+    let client = Tap::open(client)?;
+    let server = Tap::open(server)?;
+    let forbidden = [
+        ("another port", &client, &server, [40000, FORBIDDEN], SYN),
+        ("a SYN from the granted port", &client, &server, [PORT, FORBIDDEN], SYN),
+        ("a reply of the client", &client, &server, [PORT, FORBIDDEN], ACK),
+        ("a SYN of the server", &server, &client, [PORT, 40000], SYN),
+        ("the client's own port", &server, &client, [40000, PORT], ACK),
+        ("port 0", &server, &client, [0, 40000], SYN),
+    ];
+
+    for (name, from, to, ports, flags) in forbidden {
+        client.send_segment(&server, [40000, PORT], SYN, "allowed")?;
+        from.send_segment(to, ports, flags, name)?;
+
+        // With the granted port at both ends, a segment passes in each direction.
+        from.send_segment(to, [PORT, PORT], ACK, "end")?;
+        let mut arrived = BTreeSet::new();
+        wait_for("the allowed segment", SOON, || {
+            arrived.extend(to.receive().map(|frame| payload(&frame)));
+            arrived.contains("end").then_some(()).context("it has not arrived")
+        })?;
+        ensure!(!arrived.contains(name), "a grant has admitted {name}");
     }
     Ok(())
 }

@@ -12,8 +12,9 @@ use pontoon_tests::wait_for;
 use rand::prelude::*;
 use serde_json::Value;
 
+use super::grants::while_connecting;
 use super::in_parallel;
-use crate::services::traffic::{Flow, Protocol, Server};
+use crate::services::traffic::{Flow, Protocol, Server, Target};
 use crate::services::{SOON, items, restart_all, shows, wait_kernels};
 
 /// Number of containers in a layout.
@@ -157,6 +158,21 @@ impl Layout {
         Ok(())
     }
 
+    /// Returns the TCP connections that the model allows.
+    fn allowed(&self) -> Vec<Target> {
+        let mut targets = Vec::new();
+        for client in &self.peers {
+            for server in self.peers.iter().filter(|server| server.terms != client.terms) {
+                let has_rule =
+                    |port| self.rules.iter().any(|rule| rule.allows(&client.terms, &server.terms, port, "tcp"));
+                let ports = PORTS.into_iter().filter(|port| has_rule(*port));
+                targets
+                    .extend(ports.map(|port| Target::new(&client.container.netns, &server.attached.addresses, port)));
+            }
+        }
+        targets
+    }
+
     fn check(&self) -> Result<()> {
         let ports: Vec<_> =
             self.peers.iter().flat_map(|peer| (0..PORTS.len()).map(move |index| (peer, index))).collect();
@@ -208,7 +224,9 @@ fn compare(cluster: &mut Cluster, seeds: &[u64]) -> Result<()> {
     cluster.form()?;
     let layouts = seeds.iter().map(|&seed| Layout::create(cluster, seed)).collect::<Result<Vec<_>>>()?;
     let check = |stage: &'static str| layouts.iter().try_for_each(Layout::check).context(stage);
-    check("with the fast path")?;
+    for layout in &layouts {
+        while_connecting(&layout.allowed(), || layout.check()).context("with the fast path")?;
+    }
     (0..2).try_for_each(|host| has_forwarded(cluster, host))?;
     switch(cluster, false)?;
     check("without the fast path")?;

@@ -219,6 +219,11 @@ impl Target {
         self.each(|protocol, to| Ok(Flow::open(protocol, to, REQUEST_TIMEOUT)?))
     }
 
+    /// Opens and closes a TCP connection to each address.
+    pub(crate) fn connects(&self) -> Result<()> {
+        self.clone().only(Protocol::Tcp).each(|tcp, to| Ok(Flow::open(tcp, to, PROBE_TIMEOUT)?)).map(drop)
+    }
+
     /// Returns the servers of many new flows, for each protocol and address. Every flow must get an answer.
     pub(crate) fn sample(&self) -> Result<Vec<BTreeSet<String>>> {
         self.each(|protocol, to| (0..SAMPLE).map(|_| self.request(protocol, to, PROBE_TIMEOUT)).collect())

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use pontoon_model::id::{NodeId, Vni};
 use pontoon_model::object::Network;
@@ -13,6 +14,9 @@ use crate::cluster::local::local_networks;
 
 /// Maximum number of shortcuts on a node: the size of the map in `node/bpf/forward.c`.
 pub const MAX_SHORTCUTS: usize = 32_768;
+
+/// Time for which the fast path repeats a verdict of the guard table on a network with a policy.
+pub const VERDICT_LIFE: Duration = Duration::from_millis(100);
 
 /// Reason why the frames of a network take the bridge.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

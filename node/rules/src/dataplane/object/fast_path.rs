@@ -19,6 +19,9 @@ pub struct Accelerator {
     pub addresses: BTreeSet<IpAddr>,
     /// True if the network has a policy. Only the flows that the guard has just passed then take the fast path.
     pub policed: bool,
+    /// True if the policy is enforced. A connection that the guard has just passed then admits further connections of
+    /// its client to the same port.
+    pub enforced: bool,
     /// Netmask of the IPv4 subnet, if the port belongs to a host link. The frames of a host link may have any source
     /// outside the subnets.
     pub link_mask: Option<Ipv4Addr>,
@@ -51,6 +54,7 @@ impl fmt::Display for Accelerator {
         }
 
         f.write_str(if self.policed { ", policed" } else { "" })?;
+        f.write_str(if self.enforced { ", enforced" } else { "" })?;
         f.write_str(if self.attached { ")" } else { ", detached)" })
     }
 }

@@ -9,6 +9,7 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, Mac, Vni};
 use pontoon_model::level::BLOCKS;
 use pontoon_model::object::{Endpoint, Family, Network, Placement, Sandbox};
+use pontoon_model::policy::PolicyMode;
 
 use super::access::Access;
 use super::{MIN_MTU_V6, Part, Site};
@@ -61,8 +62,8 @@ struct Interface {
     may_route: bool,
     /// True if the network takes the fast path.
     has_fast_path: bool,
-    /// True if the network has a policy.
-    is_policed: bool,
+    /// Mode of the network's policy.
+    policy: PolicyMode,
     /// True if the container needs the routes for multicast over IPv4.
     has_multicast_routes: bool,
     /// True if the main table has routes to the subnets. A host gets these routes only from `pontoon expose`.
@@ -164,7 +165,7 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         mtu: network.mtu,
         may_route: guard::allows_routers(network),
         has_fast_path: site.has_fast_path,
-        is_policed: network.is_policed(),
+        policy: network.policy(),
         has_multicast_routes: multicast::has_routes(network, endpoint),
         has_subnet_routes: !endpoint.is_host() || is_exposed,
         egress,
@@ -252,13 +253,15 @@ impl EndpointInputs {
 
         // A policy distinguishes a host's processes from outside clients by their addresses. The verdicts of the fast
         // path lack these addresses.
-        if interface.has_fast_path && !(is_host_link && interface.is_policed) {
+        let policed = interface.policy != PolicyMode::Off;
+        if interface.has_fast_path && !(is_host_link && policed) {
             part.insert(Object::Accelerator(Accelerator {
                 vni: self.vni,
                 port: port_name.clone(),
                 mac: Some(self.mac),
                 addresses: self.addresses.iter().copied().collect(),
-                policed: interface.is_policed,
+                policed,
+                enforced: interface.policy == PolicyMode::Enforce,
                 link_mask: is_host_link.then(|| netmask(&interface.prefixes)),
                 attached: true,
             }));

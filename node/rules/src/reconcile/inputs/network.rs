@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pontoon_model::encryption::Transport;
 use pontoon_model::id::{Mac, NodeId, Vni};
 use pontoon_model::object::Network;
+use pontoon_model::policy::PolicyMode;
 
 use super::{Part, Site};
 use crate::dataplane::naming::{bridge_name, vxlan_name};
@@ -52,6 +53,7 @@ fn network_objects(site: &Site<'_>, network: &Network) -> Part {
                 mac: None,
                 addresses: BTreeSet::new(),
                 policed: network.is_policed(),
+                enforced: network.policy() == PolicyMode::Enforce,
                 link_mask: None,
                 attached: true,
             }));
