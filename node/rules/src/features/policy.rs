@@ -1,12 +1,14 @@
 //! Policies: the rules of a network from all their origins, and their effect (docs/decisions/policy.md).
 //!
 //! - `classes`: groups of endpoints with equal rights, and the ports between two groups
+//! - `permits`: the ports of the grants, split as the kernel needs them
 //! - `table`: rules and elements in the guard table
 //! - `drops`: refused connections by name, and the rules that would allow them
 //! - `view`: rules and their problems, for people
 
 pub(crate) mod classes;
 mod drops;
+pub(crate) mod permits;
 pub(crate) mod table;
 mod view;
 

@@ -1,8 +1,8 @@
 //! Derives the desired objects from the cluster's state.
 //!
-//! Each object belongs to one scope: the host, a network, an endpoint, or a service. [`Inputs`] holds the values that
-//! the objects of each scope depend on. The inputs are cheap to derive and to compare, so a pass derives only the
-//! objects of changed scopes.
+//! Each object belongs to one scope: the host, a network, an endpoint, a service, or a permit of a policy. [`Inputs`]
+//! holds the values that the objects of each scope depend on. The inputs are cheap to derive and to compare, so a pass
+//! derives only the objects of changed scopes.
 //!
 //! A pass of the reconcile loop makes two calls:
 //!
@@ -51,6 +51,8 @@ use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, Subnet
 use crate::dataplane::observed::HostFacts;
 use crate::dataplane::relay::PathChoices;
 use crate::dataplane::{egress, fast_path};
+use crate::features::policy::permits::Permit;
+use crate::features::policy::table::add_permit;
 use crate::features::services::client::Client;
 
 /// Minimum MTU of an interface with IPv6 (IPV6_MIN_MTU).
@@ -121,6 +123,8 @@ pub struct Inputs {
     /// Endpoints that lose their interfaces although the state still contains them.
     ending: BTreeSet<EndpointId>,
     services: ServiceInputs,
+    /// Allowed ports and protocols of all policies.
+    permits: BTreeSet<Permit>,
 }
 
 impl Inputs {
@@ -238,6 +242,12 @@ impl Inputs {
                 desired.sandboxes.entry(sandbox.clone()).or_default().push(endpoint.id);
             }
         }
+
+        let mut permitted = Part::default();
+        for &permit in selection.permits.intersection(&self.permits) {
+            add_permit(permitted.table(Key::Guard), permit);
+        }
+        desired.add(permitted);
 
         self.services.add_objects(&mut desired, &selection.clients, &selection.services);
 

@@ -115,6 +115,40 @@ fn a_new_rule_enters_only_the_containers_that_it_selects() {
 }
 
 #[test]
+fn the_pass_for_a_new_rule_does_not_grow_with_the_other_rules() {
+    let elements_beside = |rules: u16| {
+        let mut state = policed(2, "enforce");
+        (1..=rules).for_each(|rule| allow(&mut state, "c1", "c240", &(2 * rule).to_string()));
+        let old = inputs(&state, true);
+        let mut kernel = settled(&old);
+
+        allow(&mut state, "c1", "c240", "9999");
+        let new = inputs(&state, true);
+        let plan = pass(&mut kernel, &old, &new, []);
+        assert_eq!(kernel.objects, settled(&new).objects);
+
+        pass(&mut kernel, &new, &old, []);
+        assert_eq!(kernel.objects, settled(&old).objects);
+        plan.desired.extent.elements[&Key::Guard].len()
+    };
+
+    assert!(elements_beside(1000) <= elements_beside(10));
+}
+
+#[test]
+fn a_port_stays_open_after_the_removal_of_a_range_around_it() {
+    let mut state = policed(2, "enforce");
+    (1..=100).for_each(|rule| allow(&mut state, "c1", "c240", &(2 * rule).to_string()));
+    let without_range = inputs(&state, true);
+    allow(&mut state, "c1", "c240", "1-50");
+    let with_range = inputs(&state, true);
+
+    let mut kernel = settled(&with_range);
+    pass(&mut kernel, &with_range, &without_range, []);
+    assert_eq!(kernel.objects, settled(&without_range).objects);
+}
+
+#[test]
 fn host_65_of_a_network_with_multicast_is_refused() {
     let net = Network { multicast: true, ..network(1, false, true) };
     let state = state(vec![net.clone()], (1..=64).map(|id| endpoint(id, &net, id, id, None)).collect());

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::Endpoint;
-use pontoon_model::policy::{Peers, PolicyRule, Traffic};
+use pontoon_model::policy::{Peers, Traffic};
 use pontoon_model::selector::{Selector, Term};
 
 use super::{NetworkRule, Policy, RuleOrigin};
@@ -68,8 +68,24 @@ pub(crate) struct Compiled {
     pub(crate) group: u32,
     /// Number of the grant for each pair of classes with an endpoint on this node.
     pub(crate) pairs: BTreeMap<ClassPair, u32>,
-    /// Numbers of the grants.
-    pub(crate) grants: BTreeMap<BTreeSet<Traffic>, u32>,
+    /// Ports of each grant.
+    pub(crate) grants: BTreeMap<u32, BTreeSet<Traffic>>,
+}
+
+/// The clients and the servers of one or more rules.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Ends<'a> {
+    from: &'a Peers,
+    to: &'a Peers,
+}
+
+/// The content from which the number of a grant follows.
+#[derive(PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum GrantKey<'a> {
+    /// A short list of ports. All pairs with these ports share the grant, and another port makes another grant.
+    Ports(BTreeSet<Traffic>),
+    /// The ends of the rules with a long list. The grant keeps its number, so a new rule writes only its own ports.
+    Rules(Vec<Ends<'a>>),
 }
 
 /// The classes of the clients, or of the servers.
@@ -96,12 +112,33 @@ impl<'a> Side<'a> {
     }
 }
 
+/// Returns the ends of the rules for each pair of classes with an endpoint on this node. This node sees no frames of the
+/// other pairs.
+fn rules_between<'a>(
+    all_ends: impl Iterator<Item = Ends<'a>>,
+    clients: &Side<'_>,
+    servers: &Side<'_>,
+) -> BTreeMap<ClassPair, Vec<Ends<'a>>> {
+    let mut rules = BTreeMap::<_, Vec<_>>::new();
+
+    for ends in all_ends {
+        for client in clients.classes(ends.from) {
+            let is_local = clients.local.contains(&client);
+            for server in servers.classes(ends.to).filter(|server| is_local || servers.local.contains(server)) {
+                rules.entry(ClassPair { client, server }).or_default().push(ends);
+            }
+        }
+    }
+    rules
+}
+
 impl Policy<'_> {
     /// Compiles the rules for node `me`.
     pub(crate) fn compile(&self, me: NodeId, numbers: &mut Numbers) -> Compiled {
         let vni = self.network.vni.get();
-        let mut clients = self.side(me, |rule| &rule.from, &Peers::Outside, numbers);
-        let mut servers = self.side(me, |rule| &rule.to, &Peers::Host, numbers);
+        let ports = self.ports_by_ends();
+        let mut clients = self.side(me, ports.keys().map(|ends| ends.from).collect(), &Peers::Outside, numbers);
+        let mut servers = self.side(me, ports.keys().map(|ends| ends.to).collect(), &Peers::Host, numbers);
 
         // A host link has a second class as a client, for the host's own processes.
         let link_classes: Vec<u32> = clients.classes(&Peers::Outside).collect();
@@ -113,15 +150,24 @@ impl Policy<'_> {
         }
 
         let group = numbers.take(vni);
-        for rule in self.all_rules() {
-            servers.add_matches(group, &[&rule.to]);
+        for ends in ports.keys() {
+            servers.add_matches(group, &[ends.to]);
         }
 
-        // Pairs with the same ports share a grant.
         let mut pairs = BTreeMap::new();
         let mut grants = BTreeMap::new();
-        for (pair, ports) in self.ports_between(&clients, &servers) {
-            let grant = grants.entry(ports).or_insert_with_key(|ports| numbers.take((vni, ports)));
+        let mut grant_by_key = BTreeMap::new();
+        let mut grant_by_rules = BTreeMap::new();
+        for (pair, rules) in rules_between(ports.keys().copied(), &clients, &servers) {
+            let grant = grant_by_rules.entry(rules).or_insert_with_key(|rules| {
+                let granted: BTreeSet<Traffic> = rules.iter().flat_map(|ends| &ports[ends]).copied().collect();
+                let is_short = granted.len() <= Traffic::MAX_IN_RULE;
+                let key = if is_short { GrantKey::Ports(granted.clone()) } else { GrantKey::Rules(rules.clone()) };
+
+                let grant = *grant_by_key.entry(key).or_insert_with_key(|key| numbers.take((vni, key)));
+                grants.insert(grant, granted);
+                grant
+            });
             pairs.insert(pair, *grant);
         }
 
@@ -132,38 +178,31 @@ impl Policy<'_> {
         Compiled { endpoints, group, pairs, grants }
     }
 
-    /// Returns the allowed ports for each pair of classes with an endpoint on this node. This node sees no frames of
-    /// the other pairs.
-    fn ports_between(&self, clients: &Side<'_>, servers: &Side<'_>) -> BTreeMap<ClassPair, BTreeSet<Traffic>> {
-        let mut ports = BTreeMap::<_, BTreeSet<_>>::new();
+    /// Merges the rules with the same clients and servers.
+    fn ports_by_ends(&self) -> BTreeMap<Ends<'_>, Vec<Traffic>> {
+        let mut ports = BTreeMap::<_, Vec<_>>::new();
 
         for NetworkRule { origin, rule } in &self.rules {
-            let mut receivers: Vec<u32> = servers.classes(&rule.to).collect();
+            let mut allow = |to| ports.entry(Ends { from: &rule.from, to }).or_default().extend(&rule.ports);
+            allow(&rule.to);
 
             // A standby that hears no adverts while its engine starts would take the address from the living master.
             if *origin == RuleOrigin::MovableAddress {
-                receivers.extend(servers.classes(&UNKNOWN));
-            }
-
-            for client in clients.classes(&rule.from) {
-                let is_local = clients.local.contains(&client);
-                for &server in receivers.iter().filter(|server| is_local || servers.local.contains(server)) {
-                    ports.entry(ClassPair { client, server }).or_default().extend(&rule.ports);
-                }
+                allow(&UNKNOWN);
             }
         }
         ports
     }
 
-    /// Gives each endpoint a class. `peers_of` picks the side of a rule, and `link_peers` selects a host link there.
+    /// Gives each endpoint a class. `named` has this side of all rules, and `link_peers` selects a host link there.
     fn side<'a>(
         &'a self,
         me: NodeId,
-        peers_of: fn(&PolicyRule) -> &Peers,
+        named: BTreeSet<&'a Peers>,
         link_peers: &'a Peers,
         numbers: &mut Numbers,
     ) -> Side<'a> {
-        let mut matches = self.matches(me, peers_of);
+        let mut matches = self.matches(me, named);
         let mut side = Side::default();
         let mut class_by_selectors = BTreeMap::new();
 
@@ -188,11 +227,10 @@ impl Policy<'_> {
 
     /// Returns the selectors that match each container. A stopped endpoint can pass to any container, and only its own
     /// node learns of that in time. So the endpoint loses its rights on that node, and keeps them on the other nodes.
-    fn matches(&self, me: NodeId, peers_of: fn(&PolicyRule) -> &Peers) -> BTreeMap<EndpointId, Vec<&Peers>> {
+    fn matches<'a>(&self, me: NodeId, named: BTreeSet<&'a Peers>) -> BTreeMap<EndpointId, Vec<&'a Peers>> {
         let mut matches = BTreeMap::<_, Vec<_>>::new();
 
-        let distinct_peers: BTreeSet<&Peers> = self.all_rules().map(peers_of).collect();
-        for peers in distinct_peers {
+        for peers in named.into_iter().filter(|peers| **peers != *UNKNOWN) {
             let Peers::Selected(selector) = peers else { continue };
 
             let endpoints = self.containers.matching(selector).into_iter().map(|container| container.endpoint);

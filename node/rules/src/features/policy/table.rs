@@ -67,12 +67,12 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use pontoon_model::id::{Mac, Vni};
-use pontoon_model::policy::{PolicyMode, Traffic};
-use pontoon_model::port::Protocol;
+use pontoon_model::policy::PolicyMode;
 
 use super::classes::{Classes, Compiled, HOST_BIT};
+use super::permits::{Covered, Permit};
 use crate::dataplane::guard::{GROUP_FRAME, HOST_PRIORITY};
-use crate::dataplane::ip_protocol::{ICMP, ICMPV6, IGMP, TCP, UDP, VRRP};
+use crate::dataplane::ip_protocol::{ICMP, ICMPV6, IGMP, TCP};
 use crate::dataplane::nft::Type::{self, Ifname, Mark, Port, Slot};
 use crate::dataplane::nft::{Elements, Set, Table, Value};
 
@@ -416,52 +416,22 @@ pub(crate) fn add_host(elements: &mut Elements, mac: Mac, address: IpAddr) {
     elements.insert(set.element([Value::Mac(mac), Value::Address(address)]), None);
 }
 
-/// Adds the grants of a network.
-pub(crate) fn add_grants(elements: &mut Elements, compiled: &Compiled) {
+/// Adds the grant of each pair of classes.
+pub(crate) fn add_pairs(elements: &mut Elements, compiled: &Compiled) {
     for (pair, &grant) in &compiled.pairs {
         let key = [Value::Mark(pair.client), Value::Class(pair.server)];
         elements.insert(ALLOWED.element(key), Some(Value::Mark(grant)));
     }
-
-    for (ports, &grant) in &compiled.grants {
-        for &traffic in ports {
-            add_traffic(elements, grant, traffic);
-        }
-    }
 }
 
-/// Adds a protocol or a range of ports to a grant.
-fn add_traffic(elements: &mut Elements, grant: u32, traffic: Traffic) {
-    let mut add = |set: Set, rest: &[Value]| {
-        let key = [&[Value::Mark(grant)], rest].concat();
-        elements.insert(set.element(key), None);
+/// Adds a port or a protocol to its grant.
+pub(crate) fn add_permit(elements: &mut Elements, Permit { grant, covered }: Permit) {
+    let grant = Value::Mark(grant);
+    let element = match covered {
+        Covered::Everything => EVERYTHING.element([grant]),
+        Covered::Protocol(number) => PROTOCOLS.element([grant, Value::Protocol(number)]),
+        Covered::Block(protocol, first) => BLOCKS.element([grant, protocol.into(), Value::Port(first)]),
+        Covered::Port(protocol, port) => PORTS.element([grant, protocol.into(), Value::Port(port)]),
     };
-
-    match traffic {
-        Traffic::All => add(EVERYTHING, &[]),
-        Traffic::Icmp => {
-            add(PROTOCOLS, &[Value::Protocol(ICMP)]);
-            add(PROTOCOLS, &[Value::Protocol(ICMPV6)]);
-        }
-        Traffic::Vrrp => add(PROTOCOLS, &[Value::Protocol(VRRP)]),
-        Traffic::Ports(protocol, first, last) => {
-            let protocol = if protocol == Protocol::Tcp { TCP } else { UDP };
-            for (set, port) in split_range(first, last) {
-                add(set, &[Value::Protocol(protocol), Value::Port(port)]);
-            }
-        }
-    }
-}
-
-/// Splits a range into whole blocks and single ports. Returns each port with its set.
-fn split_range(first: u16, last: u16) -> impl Iterator<Item = (Set, u16)> {
-    // The high byte of a port is the number of its block.
-    (first >> 8..=last >> 8).flat_map(move |block| {
-        let low = first.max(block << 8);
-        let high = last.min(block << 8 | 0xff);
-
-        let is_whole_block = high - low == 0xff;
-        let (set, ports) = if is_whole_block { (BLOCKS, low..=low) } else { (PORTS, low..=high) };
-        ports.map(move |port| (set, port))
-    })
+    elements.insert(element, None);
 }

@@ -83,11 +83,12 @@ impl Access {
 }
 
 impl Inputs {
-    /// Adds the elements of the networks, and the access of their endpoints.
+    /// Adds the elements and the permits of the networks, and the access of their endpoints.
     pub(super) fn add_access(&mut self, site: &Site<'_>, facts: &ContainerFacts) {
         let can_police = site.facts.unpoliced.is_none();
         // All networks share the guard table, so their classes and grants need distinct numbers.
         let mut numbers = Numbers::default();
+        let mut permits = Vec::new();
 
         for &network in site.local_networks.iter().filter(|network| policy::needs_rules(network)) {
             let vni = network.vni;
@@ -106,8 +107,10 @@ impl Inputs {
                 None
             };
             if let Some(compiled) = &compiled {
+                permits.extend(compiled.permits());
+
                 let elements = part.table(Key::Guard);
-                table::add_grants(elements, compiled);
+                table::add_pairs(elements, compiled);
                 for device in &devices {
                     table::add_port(elements, device, (vni, mode), compiled.group);
                 }
@@ -125,6 +128,8 @@ impl Inputs {
                 }));
             }
         }
+
+        self.permits = permits.into_iter().collect();
     }
 }
 

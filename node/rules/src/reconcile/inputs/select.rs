@@ -12,6 +12,7 @@ use crate::dataplane::desired::{Desired, Extent};
 use crate::dataplane::naming::vxlan_name;
 use crate::dataplane::object::{BridgeUse, Key, Object, Scope};
 use crate::dataplane::observed::Observed;
+use crate::features::policy::permits::Permit;
 use crate::features::services::Translations;
 use crate::features::services::client::Client;
 use crate::reconcile::diff::{Step, plan};
@@ -28,6 +29,7 @@ pub(super) struct Selection {
     pub(super) clients: BTreeSet<Sandbox>,
     /// Services whose elements are selected in all clients.
     pub(super) services: BTreeSet<(NetworkId, ServiceId)>,
+    pub(super) permits: BTreeSet<Permit>,
 }
 
 /// Steps of a pass, with the objects from which the steps follow.
@@ -81,6 +83,7 @@ impl Inputs {
             clients: self.services.clients.keys().cloned().collect(),
             // The clients already include the elements of all services.
             services: BTreeSet::new(),
+            permits: self.permits.clone(),
         }
     }
 
@@ -89,6 +92,7 @@ impl Inputs {
         let has_same_scopes = old.endpoints == self.endpoints
             && old.networks == self.networks
             && old.ending == self.ending
+            && old.permits == self.permits
             && old.services == self.services;
         if !has_same_scopes || without_firewall(&old.host).ne(without_firewall(&self.host)) {
             return Difference::Objects;
@@ -159,11 +163,13 @@ impl Inputs {
         selection.networks.extend(changed(&old.networks, &self.networks));
         selection.endpoints.extend(changed(&old.endpoints, &self.endpoints));
         selection.endpoints.extend(old.ending.symmetric_difference(&self.ending));
+        selection.permits.extend(old.permits.symmetric_difference(&self.permits));
 
         self.select_marked(old, marks, &mut selection);
         self.select_whole_sandboxes(old, &mut selection);
         if selection.needs_listing {
             selection.networks.extend(old.networks.keys().chain(self.networks.keys()));
+            selection.permits.extend(&self.permits);
         }
 
         // The clients come last, because they depend on the selected endpoints.
