@@ -95,7 +95,7 @@ fn on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Re
 
 /// Opens a socket or reads a file in a namespace. The calling thread enters the namespace for this one call, which is
 /// cheaper than the thread of [`run_in`].
-pub(super) fn socket_in<T>(file: &File, open: fn() -> io::Result<T>) -> io::Result<T> {
+pub(super) fn socket_in<T>(file: &File, open: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
     let home = File::open("/proc/thread-self/ns/net")?;
     setns(file.as_fd(), CloneFlags::CLONE_NEWNET)?;
     let socket = open();

@@ -1,14 +1,16 @@
 //! Deletes the tracking entries that lead to former backends, so that the next packet draws a new backend.
 //!
 //! Each listing walks the table of the whole kernel for milliseconds. So the work has its own thread, and skips the
-//! containers that have never called the service.
+//! containers that have never called the service, or in which a `survey` finds no flow that can move.
+
+mod survey;
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
-use std::{fs, io, thread};
+use std::{io, thread};
 
 use netlink_packet_core::{DefaultNla, NLA_F_NESTED, NLM_F_DUMP};
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -126,9 +128,10 @@ impl Cleaner {
         let mut socket = netns::socket_in(&file, Netfilter::open)?;
 
         let is_due = self.busy.remove(sandbox) || work.places.contains(place) || self.has_called(&mut socket, work)?;
+        let is_translated = |address| *place == Place::Host || work.is_service(address);
         if !is_due
             || netns::check_key(sandbox, &file, &socket.netlink).is_err()
-            || netns::socket_in(&file, tracks_nothing)?
+            || !netns::socket_in(&file, || survey::may_have_movable_flow(is_translated))?
         {
             return Ok(false);
         }
@@ -162,11 +165,6 @@ impl Cleaner {
 
         Ok(elements(&called).any(|element| shrunk.contains(&key_of(element))))
     }
-}
-
-/// Returns whether the calling thread's namespace has no tracking entry.
-fn tracks_nothing() -> io::Result<bool> {
-    Ok(fs::read_to_string("/proc/sys/net/netfilter/nf_conntrack_count")?.trim() == "0")
 }
 
 /// Tracking entry of a flow that can move to another backend.
