@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures::FutureExt;
 use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
@@ -154,28 +155,22 @@ fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken
         reported: None,
     };
     let collector = attach::Collector { member: member.clone(), passes: member.reconciler.status() };
-    let comparisons =
-        clock::Comparisons { member: member.clone(), applied: member.store().applied(), nodes: BTreeMap::new() };
+    let comparisons = clock::Comparisons { member: member.clone(), applied: member.changes(), nodes: BTreeMap::new() };
     let reconciler = member.reconciler.clone();
 
     vec![
-        tokio::spawn(kernel::watch::mark_scopes(
-            names.clone(),
-            move |mark| reconciler.mark(mark),
-            tasks.task("watch"),
-            stop,
-        )),
+        spawn(kernel::watch::mark_scopes(names.clone(), move |mark| reconciler.mark(mark), tasks.task("watch"), stop)),
         spawn_periodic(member, tasks.task("report"), reports),
         spawn_periodic(member, tasks.task("collect"), collector),
         spawn_periodic(member, tasks.task("clock"), comparisons),
         spawn_periodic(member, tasks.task("path-mtu"), path_mtu::PathProbes::new(member.clone(), names.clone())),
-        tokio::spawn(nat::run(member.clone(), daemon.slot.clone())),
-        tokio::spawn(probe::run(member.clone(), names.clone(), tasks.task("probe"))),
-        tokio::spawn(drops::run(member.clone(), names.clone())),
-        tokio::spawn(hosts::run(member.clone(), daemon.slot.clone())),
-        tokio::spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
-        tokio::spawn(events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS))),
-        tokio::spawn(services::run(member.clone(), daemon.names.clone(), names, tasks.task("services"))),
+        spawn(nat::run(member.clone(), daemon.slot.clone())),
+        spawn(probe::run(member.clone(), names.clone(), tasks.task("probe"))),
+        spawn(drops::run(member.clone(), names.clone())),
+        spawn(hosts::run(member.clone(), daemon.slot.clone())),
+        spawn(lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir))),
+        spawn(events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS))),
+        spawn(services::run(member.clone(), daemon.names.clone(), names, tasks.task("services"))),
     ]
 }
 
@@ -208,12 +203,12 @@ fn spawn_for_tunnels(daemon: &Daemon, member: &Arc<Member>, keys: TunnelFolder) 
 fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle<()>> {
     let forwarder = member.clone();
     let mut spawned = vec![
-        tokio::spawn(async move { forwarder.unless_stopped(forwarder.forward_changes()).await.unwrap_or_default() }),
+        spawn(async move { forwarder.unless_stopped(forwarder.forward_changes()).await.unwrap_or_default() }),
         spawn_periodic(member, daemon.tasks.task("containers"), Reporter::new(member.clone())),
-        tokio::spawn(holders::run(member.clone(), daemon.slot.clone())),
-        tokio::spawn(diagnosis::traces::sweep(member.clone(), daemon.config.names())),
-        tokio::spawn(sharing::run(member.clone(), daemon.slot.clone())),
-        tokio::spawn(announcer::run(member.clone(), daemon.config.names())),
+        spawn(holders::run(member.clone(), daemon.slot.clone())),
+        spawn(diagnosis::traces::sweep(member.clone(), daemon.config.names())),
+        spawn(sharing::run(member.clone(), daemon.slot.clone())),
+        spawn(announcer::run(member.clone(), daemon.config.names())),
     ];
 
     let Some(docker) = &daemon.config.docker else { return spawned };
@@ -227,10 +222,10 @@ fn spawn_for_containers(daemon: &Daemon, member: &Arc<Member>) -> Vec<JoinHandle
         task: daemon.tasks.task("docker"),
     };
     spawned.extend([
-        tokio::spawn(dns::run(member.clone(), daemon.names.clone(), daemon.tasks.task("names"))),
-        tokio::spawn(ForeignSubnets::of(daemon).follow(member.clone())),
-        tokio::spawn(docker::run(sync)),
-        tokio::spawn(discovery::views::catch_up(member.clone(), RECOVERY_TIMEOUT)),
+        spawn(dns::run(member.clone(), daemon.names.clone(), daemon.tasks.task("names"))),
+        spawn(ForeignSubnets::of(daemon).follow(member.clone())),
+        spawn(docker::run(sync)),
+        spawn(discovery::views::catch_up(member.clone(), RECOVERY_TIMEOUT)),
         spawn_periodic(member, daemon.tasks.task("discovery"), ListingWriter::new(daemon, member.clone())),
     ]);
     spawned
@@ -252,5 +247,10 @@ async fn prepare_first_pass(member: Arc<Member>, names: KernelNames) {
 /// Repeats a periodic task until the member stops.
 fn spawn_periodic(member: &Arc<Member>, task: Task, work: impl Periodic + 'static) -> JoinHandle<()> {
     let member = Arc::clone(member);
-    tokio::spawn(async move { member.unless_stopped(repeat(task, work)).await.unwrap_or_default() })
+    spawn(async move { member.unless_stopped(repeat(task, work)).await.unwrap_or_default() })
+}
+
+/// Starts a task. With the box, all tasks share one copy of tokio's generic code.
+fn spawn(task: impl Future<Output = ()> + Send + 'static) -> JoinHandle<()> {
+    tokio::spawn(task.boxed())
 }

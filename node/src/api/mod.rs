@@ -57,8 +57,8 @@ fn micros(time: Duration) -> u64 {
     u64::try_from(time.as_micros()).unwrap_or(u64::MAX)
 }
 
-/// Returns the addresses of the cluster's nodes. The address of `member` comes first, but the nodes behind NAT come last:
-/// a new host on their LAN would not notice the NAT.
+/// Returns the addresses of the cluster's nodes. The address of `member` comes first, but the nodes behind NAT come last,
+/// because only their own LAN reaches these addresses.
 fn node_addresses(state: &State, member: &Member) -> impl Iterator<Item = SocketAddr> {
     let mut nodes = Vec::from_iter(state.nodes.values());
     nodes.sort_by_key(|node| (node.behind_nat, node.id != member.node()));

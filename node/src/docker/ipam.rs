@@ -28,6 +28,7 @@ use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, handles, legacy};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
+use crate::kernel::route_watch::RouteWatch;
 use crate::member::Member;
 use crate::member::monitors::report;
 
@@ -149,17 +150,30 @@ async fn becomes_a_network(member: &Member, cidr: IpNet) -> bool {
 
 /// Reports the current routes, name servers and pools of this host, before the cluster chooses a subnet.
 pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), DaemonError> {
-    let facts_of_last_pass = || member.reconciler.status().borrow().facts.clone();
+    update_routes(daemon, member).await?;
 
+    let mut facts = member.reconciler.status().borrow().facts.clone();
+    let engine = ForeignSubnets::of(daemon).describe(member, &mut facts);
+    report::report(member, &facts, &engine, daemon.config.egress_subnet).await
+}
+
+/// Makes a pass if the facts of the reconcile loop lack a change of the host's routes or addresses.
+async fn update_routes(daemon: &Daemon, member: &Member) -> Result<(), DaemonError> {
+    let mut compared = member.monitors.routes.lock().await;
+    if compared.as_ref().is_some_and(RouteWatch::is_unchanged) {
+        return Ok(());
+    }
+
+    // Without a watch, the next call compares again.
+    let watch = RouteWatch::begin().ok();
     let now = facts_now(member, daemon.config.names()).await?;
-    let before = facts_of_last_pass();
+    let before = member.reconciler.status().borrow().facts.clone();
     if now.routes != before.routes || now.addresses != before.addresses {
         member.reconciler.pass_now().await?;
     }
 
-    let mut facts = facts_of_last_pass();
-    let engine = ForeignSubnets::of(daemon).describe(member, &mut facts);
-    report::report(member, &facts, &engine, daemon.config.egress_subnet).await
+    *compared = watch;
+    Ok(())
 }
 
 /// Returns the current facts about the host, also before the first pass of the reconcile loop.

@@ -228,8 +228,7 @@ fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a SeenRoute>) 
         }
     }
 
-    let servers = RESOLVER_FILES.into_iter().flat_map(fs::read_to_string).flat_map(|text| name_servers(&text));
-    for server in servers {
+    for server in host_name_servers() {
         if !facts.gateway_subnets.iter().any(|subnet| subnet.contains(&server)) {
             found.push(HostRoute { destination: server.into(), device: HostRoute::NAME_SERVER.to_owned() });
         }
@@ -240,6 +239,11 @@ fn advisory<'a>(facts: &HostFacts, routes: impl Iterator<Item = &'a SeenRoute>) 
         !is_default(route.destination) && !is_local(route.destination) && !main.contains(&route.destination)
     });
     found
+}
+
+/// Returns the name servers of the host.
+pub(super) fn host_name_servers() -> Vec<IpAddr> {
+    RESOLVER_FILES.into_iter().flat_map(fs::read_to_string).flat_map(|text| name_servers(&text)).collect()
 }
 
 /// Returns the name servers in the text of a resolv.conf.

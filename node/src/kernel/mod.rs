@@ -34,6 +34,7 @@ mod privileges;
 mod probe;
 pub(crate) mod relay;
 mod return_path;
+pub(crate) mod route_watch;
 mod socket;
 mod sysctl;
 mod uapi;

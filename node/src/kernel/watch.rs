@@ -31,7 +31,7 @@ use super::socket::MAX_DATAGRAM_BYTES;
 use super::uapi::NFNLGRP_NFTABLES;
 
 /// Groups for every namespace.
-const GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
+pub(super) const GROUPS: [MulticastGroup; 5] = [Link, Ipv4Ifaddr, Ipv4Route, Ipv6Ifaddr, Ipv6Route];
 /// Room for unread events of a socket, in bytes.
 const BUFFER_BYTES: usize = 1 << 20;
 

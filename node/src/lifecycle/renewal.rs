@@ -64,7 +64,7 @@ async fn keep_renewed(daemon: Arc<Daemon>, cluster: ClusterId, node: NodeId) {
         if member.cluster() != cluster || member.node() != node {
             return;
         }
-        let mut applied = member.store().applied();
+        let mut applied = member.changes();
         applied.borrow_and_update();
 
         let locked = lock::is_locked(&member);

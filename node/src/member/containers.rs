@@ -8,6 +8,7 @@
 //! - `introduction`: holds a start until the other hosts know the container
 //! - `removal`: finishes the reports before a network's removal
 //! - `announcer`: tells containers of new MACs
+//! - `throttle`: limits the notices of commits
 
 pub(crate) mod announcer;
 mod file;
@@ -15,6 +16,7 @@ pub(crate) mod introduction;
 pub(crate) mod removal;
 pub(crate) mod reporter;
 pub(crate) mod sharing;
+mod throttle;
 pub(crate) mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,10 +33,11 @@ use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Endpoint, EngineNetwork, NodeState};
 use pontoon_store::rt::{wall_clock, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use self::file::TableFile;
+use self::throttle::Throttle;
 use self::view::{ViewCache, ViewState};
 use super::Member;
 use crate::error::{DaemonError, ErrorKind};
@@ -109,7 +112,8 @@ impl Member {
         self.local_endpoints.containers.view(&self.store)
     }
 
-    /// Returns a receiver that wakes at each change of [`Self::state`].
+    /// Returns a receiver that wakes after each change of [`Self::state`]. Unlike the store's own receiver, it takes a
+    /// stream of commits in groups, so a task that always runs must use this one.
     pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
         self.local_endpoints.containers.changes()
     }
@@ -117,10 +121,15 @@ impl Member {
     /// Passes the changes of the replica on to [`Self::changes`].
     pub(crate) async fn forward_changes(&self) {
         let mut applied = self.store.applied();
+        let mut throttle = Throttle::new(Instant::now());
+
         loop {
             let index = *applied.borrow_and_update();
             self.local_endpoints.containers.changes.send_replace(index);
 
+            if let Some(pause) = throttle.count(Instant::now()) {
+                sleep(pause).await;
+            }
             if applied.changed().await.is_err() {
                 return;
             }

@@ -24,6 +24,8 @@ use pontoon_proto::v1::NamespaceTrace;
 use pontoon_rules::diagnosis::doctor::Finding;
 use tokio::sync::oneshot::Sender;
 
+use crate::kernel::route_watch::RouteWatch;
+
 /// Latest results of the checks.
 #[derive(Default)]
 pub(crate) struct Monitors {
@@ -40,6 +42,8 @@ pub(crate) struct Monitors {
     pub(crate) probes: probe::PlainProbes,
     /// Chosen paths of the tunnels. The reconcile loop shares the value.
     pub(crate) relay: Arc<relay::ChosenPaths>,
+    /// Began before the latest comparison of the host's routes with the facts of the reconcile loop.
+    pub(crate) routes: tokio::sync::Mutex<Option<RouteWatch>>,
     /// Running traces, by tag. A trace sends its result to the sender that it receives.
     pub(crate) traces: Mutex<BTreeMap<u32, Sender<Sender<Vec<NamespaceTrace>>>>>,
     /// Results of the tests of the tunnels.

@@ -127,6 +127,9 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
             member.reconciler.pass_for([]).await?;
         }
         member.propose(Command::ReportContainers(report), None).await?;
+
+        // The engine may be waiting for this report, so the notice must not wait for the throttle.
+        member.local_endpoints.containers.changes.send_modify(|_| {});
         return Ok(());
     }
 
