@@ -193,10 +193,12 @@ bpf-check: # What is in the repository is what its source comes to.
 
 bench: ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps what it printed)
 	@tests/setup.sh bench
+	@tests/setup.sh consul
 	$(CARGO) test --locked --workspace --features pontoon-tests/bench --bin bench
-	cargo build --locked --release --package pontoon-node --features plaintext --bin pontoond
+	$(RELEASE_BUILD) --features pontoon-node/plaintext --bin pontoond
 	mv $(TARGET)/release/pontoond $(TARGET)/release/pontoond-plaintext
-	cargo build --locked --release --package pontoon-node --package pontoon-cli --package pontoon-tests --features pontoon-tests/bench --bins
+	$(RELEASE_BUILD) --package pontoon-tests --features pontoon-tests/bench --bin bench
+	@$(MAKE) --no-print-directory programs
 	PONTOON_BIN_DIR=$(abspath $(TARGET))/release $(ROOT) $(TARGET)/release/bench --markdown docs/benchmarks.md
 	@$(MAKE) --no-print-directory bench-bounds
 
@@ -214,12 +216,18 @@ pictures: ## Record the README's picture of the page and its answer of `pontoon 
 	@tests/run.sh
 	@$(ROOT) env PONTOON_RECORD=1 $(SCENARIO) --test-threads 1 page::browser::a_compose_project why::readme
 
-# Release builds name no folder of this machine, so that other machines can build the same bytes. Kernels for aarch64 have
-# pages of up to 64 KiB, and jemalloc must know the largest size.
+# Release builds name no folder of this machine, so that other machines can build the same bytes.
+RELEASE_FLAGS = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/pontoon
+# With its own full RELRO, rustc calls other crates through a table. With the linker's, the calls are direct.
+RELEASE_FLAGS += -C relro-level=partial -C link-arg=-Wl,-z,now
+
+# Kernels for aarch64 have pages of up to 64 KiB, and jemalloc must know the largest size.
+RELEASE_BUILD = RUSTFLAGS="$(RELEASE_FLAGS)" \
+  $(foreach libc,GNU MUSL,AARCH64_UNKNOWN_LINUX_$(libc)_JEMALLOC_SYS_WITH_LG_PAGE=16) \
+  $(CARGO) build --locked --release --package pontoon-node --package pontoon-cli
+
 programs:
-	RUSTFLAGS="--remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --remap-path-prefix=$(CURDIR)=/pontoon" \
-	  $(foreach libc,GNU MUSL,AARCH64_UNKNOWN_LINUX_$(libc)_JEMALLOC_SYS_WITH_LG_PAGE=16) \
-	  $(CARGO) build --locked --release $(TRIPLE:%=--target %) --package pontoon-node --package pontoon-cli --bins
+	$(RELEASE_BUILD) $(TRIPLE:%=--target %) --bins
 
 install: $(if $(BIN),,programs) ## Build for release and install: PREFIX=/usr/local, DESTDIR= for packagers, BIN=FOLDER with built programs
 	@STRIP='$(STRIP)' RUN='$(RUN)' packaging/copy.sh '$(BUILT)' '$(PREFIX)' '$(DESTDIR)'

@@ -32,6 +32,7 @@ diff -r "$first" "$packages" || die "two builds give different files"
 # RHEL 9 has this version, and docs/install.md promises it.
 dpkg-deb --field "$packages"/*.deb Depends | grep -Eq 'libc6 \(>= 2\.([12]?[0-9]|3[0-4])\)' ||
   die "the programs need a newer glibc than 2.34: build on Debian 12 or on an older system"
+readelf --dynamic "${BIN:-${CARGO_TARGET_DIR:-target}/release}/pontoond" | grep BIND_NOW >/dev/null || die "pontoond lacks full RELRO"
 lintian --fail-on error "$packages"/*.deb || die "lintian has found errors"
 dpkg-deb --fsys-tarfile "$packages"/*.deb | tar -xO ./usr/bin/pontoon >"$first/pontoon"
 chmod +x "$first/pontoon"

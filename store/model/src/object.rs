@@ -445,11 +445,15 @@ impl Endpoint {
     /// Sorts endpoints for users: the oldest first.
     pub fn oldest_first<'a>(endpoints: impl Iterator<Item = &'a Self>) -> Vec<&'a Self> {
         let mut sorted: Vec<&Self> = endpoints.collect();
-
-        // A drawn id tells nothing about the age. Without one, `apply` must find the same order as earlier releases.
-        let needs_clocks = sorted.iter().any(|endpoint| EndpointId::DRAWN.contains(&endpoint.id.0));
-        sorted.sort_by_key(|endpoint| (needs_clocks.then_some(endpoint.created), endpoint.id));
+        Self::sort_by_age(&mut sorted);
         sorted
+    }
+
+    /// Within the generic function, the sort would be compiled again for each caller.
+    fn sort_by_age(endpoints: &mut [&Self]) {
+        // A drawn id tells nothing about the age. Without one, `apply` must find the same order as earlier releases.
+        let needs_clocks = endpoints.iter().any(|endpoint| EndpointId::DRAWN.contains(&endpoint.id.0));
+        endpoints.sort_by_key(|endpoint| (needs_clocks.then_some(endpoint.created), endpoint.id));
     }
 
     /// Returns whether the endpoint is a spare, recalled or not. A spare has never had a container.
