@@ -16,6 +16,7 @@
 mod cli;
 mod cluster;
 mod compose;
+pub mod consul;
 mod container;
 mod daemon;
 mod disk;

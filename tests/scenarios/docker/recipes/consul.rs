@@ -1,22 +1,13 @@
-//! The move from Docker's overlay with Consul, as docs/coming-from.md describes it. `tests/setup.sh consul` fetches the
-//! programs.
+//! The move from Docker's overlay with Consul, as docs/coming-from.md describes it.
 
 use std::{fs, process};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{
-    Background, Cluster, EngineKind, EnginesStart, OUTSIDE, Options, Transfer, program, run_with, setup_path,
-};
+use pontoon_tests::lab::{Background, Cluster, OUTSIDE, Transfer, consul, program, run_with};
 use pontoon_tests::wait_for;
 
 use super::{OUTPUT, Reader, read};
 use crate::docker::{reaches, run_on};
-
-/// Docker 20.10 of Debian 11, which has the option `--cluster-store consul://`.
-const ENGINE: EngineKind = EngineKind::Suite("bullseye");
-
-/// Port of Consul's HTTP API.
-const CONSUL_PORT: &str = "8500";
 
 /// Names of the containers, in the order of their hosts.
 const CONTAINERS: [&str; 2] = ["web", "client"];
@@ -25,11 +16,9 @@ const CONTAINERS: [&str; 2] = ["web", "client"];
 fn running_containers_move_from_the_overlay_before_release() -> Result<()> {
     let page = read("coming-from.md")?;
     let (connect, disconnect) = page.split_once("\nDisconnect the containers").context("the page has other steps")?;
-    let options =
-        Options { hosts: 2, engines: vec![ENGINE; 2], engines_start: EnginesStart::ByHand, ..Options::default() };
 
-    run_with(options, |cluster| {
-        let consul = start_consul(cluster)?;
+    run_with(consul::hosts(), |cluster| {
+        let consul = consul::start(cluster)?;
         start_old_network(cluster)?;
         let started = start_times(cluster)?;
 
@@ -55,28 +44,8 @@ fn running_containers_move_from_the_overlay_before_release() -> Result<()> {
     })
 }
 
-/// Starts Consul on the first host, and waits until Consul accepts writes.
-fn start_consul(cluster: &Cluster) -> Result<Background> {
-    let program = setup_path("consul").canonicalize().context("no Consul: run tests/setup.sh consul")?;
-    let program = program.to_string_lossy();
-    let host = &cluster.hosts()[0].netns;
-
-    let args = ["agent", "-dev", "-node=consul", "-client=0.0.0.0", "-hcl=disable_update_check=true"];
-    let consul = Background::serve(host, CONSUL_PORT, &program, &args)?;
-    wait_for("Consul's election", OUTPUT, || host.run(&program, &["kv", "put", "ready"]))?;
-
-    Ok(consul)
-}
-
-/// Starts the engines with Consul as their store, and a container on each host on the overlay `old`.
-fn start_old_network(cluster: &mut Cluster) -> Result<()> {
-    let store = format!("--cluster-store=consul://{}:{CONSUL_PORT}", cluster.hosts()[0].address);
-    for host in [0, 1] {
-        let advertise = format!("--cluster-advertise={}:2376", cluster.hosts()[host].address);
-        cluster.engine_mut(host).args_mut().extend([store.clone(), advertise]);
-    }
-    cluster.start_engines()?;
-
+/// Starts a container on each host on the overlay `old`.
+fn start_old_network(cluster: &Cluster) -> Result<()> {
     cluster.engine(0).docker("network create --driver overlay old")?;
     for (host, name) in CONTAINERS.into_iter().enumerate() {
         run_on(cluster, host, "old", name, "--restart always")?;

@@ -25,7 +25,7 @@ const PINGS: usize = 100;
 const DEADLINE: Duration = Duration::from_secs(20);
 
 /// Pause after a removal, in which the engines and the daemons finish their work.
-const CALM: Duration = Duration::from_millis(600);
+pub(crate) const CALM: Duration = Duration::from_millis(600);
 
 /// Engines for the measurement of container starts.
 const ENGINES: [EngineKind; 2] = [EngineKind::Debian, EngineKind::Suite("trixie")];
@@ -70,7 +70,7 @@ pub(crate) fn swarm(cluster: &Cluster) -> Result<()> {
 }
 
 /// Returns the duration of a `docker` command.
-fn time(engine: &Engine, line: &str) -> Result<Duration> {
+pub(crate) fn time(engine: &Engine, line: &str) -> Result<Duration> {
     let start = Instant::now();
     engine.docker(line)?;
     Ok(start.elapsed())
@@ -208,7 +208,7 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
         how: format!(
             "The same hosts, with Docker {version}. The first row is the duration of the command. The second row is \
              the time from the start of the command until `docker network ls` on the other host lists the network. \
-             The benchmark repeats `docker network ls` without a pause; each run takes some 40 ms. For the minimal \
+             The benchmark repeats `docker network ls` without a pause. For the minimal \
              driver, the benchmark itself creates the network in the other engine, as soon as the first engine \
              reports the network. No plugin can be faster, because a driver learns the name of a network only then. \
              {RUNS} times each, \

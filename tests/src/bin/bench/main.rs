@@ -7,6 +7,7 @@ mod beside;
 mod boot;
 mod calls;
 mod catch_up;
+mod classic;
 mod diagnosis;
 mod discovery;
 mod docker;
@@ -15,6 +16,7 @@ mod failover;
 mod fill;
 mod growth;
 mod handover;
+mod headlines;
 mod heartbeats;
 mod least;
 mod memory;
@@ -82,7 +84,7 @@ enum Part {
     CatchUp,
     /// Leases, labels and connections, compared with daemons without TLS
     Tls,
-    /// Processor time and throughput of packets, compared with a veth pair, a manual VXLAN and Swarm
+    /// Processor time and throughput of packets, compared with routed layouts, a manual VXLAN and Docker's overlays
     Path,
     /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm; changes of backends
     Services,
@@ -96,6 +98,8 @@ enum Part {
     Names,
     /// `docker run` and `docker network create`, compared with the engine's bridge and Swarm
     Docker,
+    /// `docker run`, compared with Docker's overlay with Consul
+    Consul,
     /// `docker run` without a majority, compared with a healthy cluster
     Minority,
     /// Processor time of the daemon beside 300 containers, compared with 30
@@ -142,6 +146,7 @@ fn main() -> Result<()> {
             Part::Memory => vec![memory::measure(&runtime)?],
             Part::Names => names::measure()?,
             Part::Docker => docker::measure()?,
+            Part::Consul => vec![classic::measure()?],
             Part::Minority => vec![minority::measure()?],
             Part::Diagnosis => vec![diagnosis::measure()?],
             Part::Discovery => vec![discovery::measure(&runtime, line.containers)?],
@@ -155,7 +160,8 @@ fn main() -> Result<()> {
     }
     if let Some(path) = line.markdown {
         let old = fs::read_to_string(&path).unwrap_or_default();
-        let text = report::document(&machine, &sections) + report::soak_results(&old);
+        let summary = headlines::summary(&sections, path.parent().context("the report has no folder")?)?;
+        let text = report::document(&old, &summary, &machine, &sections);
         fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
     Ok(())

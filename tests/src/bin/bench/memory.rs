@@ -75,8 +75,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
              of keys. The idle time is {} s. \"Heartbeats alone\" are three more processes on the same hosts, \
              without Raft and without a store. One process sends a message to the two others on gRPC streams with TLS, \
              as often as Pontoon's idle leader, and gets the answers. The writes are labels, and values of {VALUE_BYTES} bytes. \
-             \"Resident\" is VmRSS. \"Private\" omits the pages of files, such as the program. Docker's classic \
-             overlay needs the memory of etcd and of dockerd: 90-106 MB more (measured elsewhere, with Docker 20.10).",
+             \"Resident\" is VmRSS. \"Private\" omits the pages of files, such as the program.",
             IDLE.as_secs()
         ),
         header: vec!["", "pontoond", "etcd", "ratio", "heartbeats alone"],

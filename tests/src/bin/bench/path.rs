@@ -1,5 +1,7 @@
-//! Cost of the path between two containers, compared with a veth pair, a VXLAN made by hand, and Swarm's overlay.
+//! Cost of the path between two containers, compared with the paths of other systems.
 
+mod layouts;
+mod peers;
 pub(crate) mod processor;
 mod wall_clock;
 
@@ -9,17 +11,18 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use pontoon_node::kernel::has_wireguard;
-use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, LAN_INTERFACE, Lab, Netns, Options, run_with};
+use pontoon_tests::lab::{Cluster, DaemonOptions, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
 use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp, udp_polled};
-use crate::docker::swarm;
 use crate::stats::{median, number, ratio};
 
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 151;
+/// Number of measurements of connections, and of TCP in frames.
+const TCP_ROUNDS: usize = 41;
 /// Number of measurements with iperf3 on each path.
-const THROUGHPUT_ROUNDS: usize = 61;
+const THROUGHPUT_ROUNDS: usize = 31;
 /// Number of measurements with sockperf on each path.
 const LATENCY_ROUNDS: usize = 3;
 /// Timeout for the creation of a path.
@@ -51,21 +54,23 @@ pub(crate) type Group<P = Path> = (&'static str, Vec<P>);
 
 /// Runs the benchmark and returns the results.
 pub(crate) fn measure() -> Result<Vec<Section>> {
+    let mut sections = Vec::new();
+    peers::with_peers(|peers| {
+        sections.extend([processor_time(&peers.groups)?, throughput(&peers.groups)?]);
+        peers.cut_packets()?;
+        sections.push(in_frames(&peers.groups)?);
+        Ok(())
+    })?;
+
     let two = || Options { hosts: 2, ..Options::default() };
     let off = DaemonOptions { args: vec!["--fast-path=off".to_owned()], ..DaemonOptions::default() };
-    let (bare, mut sections) = (Lab::new(2)?, Vec::new());
     run_with(Options { daemon: off, ..two() }, |bridged| {
-        run_with(Options { hosts: 4, ..two() }, |fast| {
-            run_with(Options { engines: vec![EngineKind::Suite("trixie"); 2], ..two() }, |engines| {
-                let [near, far] = without_docker(&bare, bridged, fast)?;
-                let groups = [near, far, with_docker(engines)?];
-                [bare.lan(), bridged.lan(), fast.lan(), engines.lan()].into_iter().try_for_each(only_switch)?;
-                sections = vec![processor_time(&groups)?, throughput(&groups[1..])?];
-                if has_wireguard() {
-                    sections.push(encryption(fast)?);
-                }
-                Ok(())
-            })
+        run_with(two(), |fast| {
+            sections.push(without_docker(bridged, fast)?);
+            if has_wireguard() {
+                sections.push(encryption(fast)?);
+            }
+            Ok(())
         })
     })?;
     Ok(sections)
@@ -77,94 +82,47 @@ pub(crate) fn only_switch(netns: &Netns) -> Result<()> {
     netns.run("sysctl", &["--ignore", "--quiet", "net.bridge.bridge-nf-call-iptables=0"]).map(drop)
 }
 
-fn without_docker(bare: &Lab, bridged: &mut Cluster, fast: &mut Cluster) -> Result<[Group; 2]> {
+/// Attaches a client and a server on these hosts to a network.
+fn attached(name: &str, cluster: &Cluster, network: &str, [from, to]: [usize; 2]) -> Result<Path> {
+    let (client, _) = cluster.attached(from, &format!("{network}-client{to}"), network)?;
+    let (server, attached) = cluster.attached(to, &format!("{network}-server{to}"), network)?;
+    Path::new(name, [client.netns, server.netns], attached.addresses[0])
+}
+
+fn without_docker(bridged: &mut Cluster, fast: &mut Cluster) -> Result<Section> {
+    let bare = Lab::new(2)?;
     for cluster in [&mut *bridged, &mut *fast] {
         cluster.form()?;
         cluster.cli(0).run("network create n --internal")?;
     }
-    fast.cli(0).run("network create egress")?;
-    let pontoon = |name: &str, cluster: &Cluster, network: &str, [from, to]: [usize; 2]| {
-        let (client, _) = cluster.attached(from, &format!("client{to}"), network)?;
-        let (server, attached) = cluster.attached(to, &format!("server{to}"), network)?;
-        Path::new(name, [client.netns, server.netns], attached.addresses[0])
+    [bare.lan(), bridged.lan(), fast.lan()].into_iter().try_for_each(only_switch)?;
+
+    let beside = |reference: Path, hosts: [usize; 2]| -> Result<Vec<Path>> {
+        let on_bridge = attached("Pontoon, bridge", bridged, "n", hosts)?;
+        Ok(vec![reference, on_bridge, attached("Pontoon, fast path", fast, "n", hosts)?])
     };
-    let near = vec![
-        veth_pair(bare)?,
-        pontoon("Pontoon, bridge", bridged, "n", [0, 0])?,
-        pontoon("Pontoon, fast path", fast, "n", [0, 0])?,
+    let groups = [
+        ("one host", beside(layouts::veth_pair(&bare)?, [0, 0])?),
+        ("two hosts", beside(layouts::vxlan(&bare)?, [0, 1])?),
     ];
-    let far = vec![
-        by_hand(bare)?,
-        Path::new("bare hosts", [0, 1].map(|host| bare.hosts()[host].netns.clone()), bare.hosts()[1].address.into())?,
-        pontoon("Pontoon, bridge", bridged, "n", [0, 1])?,
-        pontoon("Pontoon, fast path", fast, "n", [0, 1])?,
-        pontoon("Pontoon, fast path, hosts with NAT", fast, "egress", [2, 3])?,
-    ];
-    Ok([("one host", near), ("two hosts", far)])
+
+    Ok(Section {
+        title: "The fast path and the bridge",
+        how: "Processor time as for a packet, on hosts without Docker. Pontoon's network is internal. The references \
+              have no firewall rule, and check no sender."
+            .to_owned(),
+        ..processor_time(&groups)?
+    })
 }
 
 /// Compares a plain and an encrypted network. The kernel's own threads encrypt, so only the wall clock shows the cost.
 fn encryption(cluster: &Cluster) -> Result<Section> {
     let path = |name: &str, flag: &str| {
         cluster.cli(0).run(&format!("network create {name} --internal {flag}"))?;
-        let (client, _) = cluster.attached(0, &format!("{name}-client"), name)?;
-        let (server, attached) = cluster.attached(1, &format!("{name}-server"), name)?;
-        Path::new(name, [client.netns, server.netns], attached.addresses[0])
+        attached(name, cluster, name, [0, 1])
     };
     let paths = vec![path("plain", "")?, path("encrypted", "--encrypted")?];
     Ok(Section { title: "Cost of encryption", ..throughput(&[("two hosts", paths)])? })
-}
-
-fn with_docker(cluster: &mut Cluster) -> Result<Group> {
-    cluster.form()?;
-    cluster.cli(0).run("network create ours --wait")?;
-    swarm(cluster)?;
-    let path = |name: &str, network: &str| {
-        let start = |host: usize| {
-            let engine = cluster.engine(host);
-            wait_for(network, READY, || engine.docker(&format!("network inspect {network}")))?;
-            engine.docker(&format!("run -d --net {network} --name {network}{host} {IMAGE}"))?;
-            engine.netns(&format!("{network}{host}"))
-        };
-        let ends = [start(0)?, start(1)?];
-        let inspect = format!("inspect -f {{{{.NetworkSettings.Networks.{network}.IPAddress}}}} {network}1");
-        Path::new(name, ends, cluster.engine(1).docker(&inspect)?.parse()?)
-    };
-    Ok(("two Docker hosts", vec![path("Swarm", "swarm")?, path("Pontoon, fast path", "ours")?]))
-}
-
-fn veth_pair(lab: &Lab) -> Result<Path> {
-    let ends = [lab.netns("veth-0")?, lab.netns("veth-1")?];
-    ends[0].ip(&format!("link add eth0 mtu 1450 type veth peer name eth0 mtu 1450 netns {}", ends[1].name()))?;
-    with_addresses("veth pair", ends)
-}
-
-/// Creates a VXLAN device and a bridge on two hosts, with a namespace behind each bridge.
-fn by_hand(lab: &Lab) -> Result<Path> {
-    let ends = [lab.netns("by-hand-0")?, lab.netns("by-hand-1")?];
-    for (index, host) in lab.hosts().iter().enumerate() {
-        let (netns, local, peer) = (&host.netns, host.address, lab.hosts()[1 - index].address);
-        netns.ip("link add br0 type bridge")?;
-        let vxlan = format!("type vxlan id 100 local {local} remote {peer} dev {LAN_INTERFACE} dstport 4789");
-        netns.ip(&format!("link add vx0 mtu 1450 {vxlan}"))?;
-        netns.ip(&format!("link add port0 mtu 1450 type veth peer name eth0 mtu 1450 netns {}", ends[index].name()))?;
-        for device in ["vx0", "port0"] {
-            netns.ip(&format!("link set {device} master br0 up"))?;
-        }
-        netns.ip("link set br0 up")?;
-
-        // Pontoon has the same setting in its namespace. Without the setting, only the baseline would pay for iptables.
-        only_switch(netns)?;
-    }
-    with_addresses("VXLAN by hand", ends)
-}
-
-fn with_addresses(name: &str, ends: [Netns; 2]) -> Result<Path> {
-    for (number, end) in (1..).zip(&ends) {
-        end.ip(&format!("addr add 10.99.0.{number}/24 dev eth0"))?;
-        end.ip("link set eth0 up")?;
-    }
-    Path::new(name, ends, [10, 99, 0, 2].into())
 }
 
 /// Number of rounds, and a function that measures some figures of a path.
@@ -198,17 +156,47 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
         title: "Processor time of a packet",
         how: format!(
             "One thread has a socket at each end of a path, and sends and receives. The thread's processor time \
-             covers the whole path on both hosts. VXLAN by hand: `ip` creates a VXLAN device and a bridge on hosts \
-             without any firewall rule; as in Pontoon's namespace, `bridge-nf-call-iptables` is 0. \
-             Pontoon's network is internal; on the hosts with NAT the network has egress, so \
-             these hosts track connections. Swarm and Pontoon share the two Docker hosts, each with its default \
-             settings. The LAN of all paths is a \
-             bridge that does not call iptables. Nanoseconds, medians of \
-             {PROCESSOR_ROUNDS} rounds in turn. A ratio compares with the first path on the same kind of hosts, \
-             and is the median of the ratios within the rounds."
+             covers the whole path on both hosts. A connection carries no data. Each system has two hosts with Docker \
+             26.1 and its rules, and the overlay with Consul has Docker 20.10. The LANs are bridges that do not call \
+             iptables.\n\n\
+             In the rows \"Docker hosts\", the ends are plain namespaces, and `ip` lays out the peers. The routed veth \
+             is Calico's layout without Calico's rules. No bridge calls iptables, and only Pontoon checks the senders. \
+             In the rows \"Docker containers\", the real systems run with their default settings.\n\n\
+             Nanoseconds, medians of {PROCESSOR_ROUNDS} rounds in turn, and of {TCP_ROUNDS} for connections. A ratio \
+             compares with the first row of its group, and is the median of the ratios within the rounds."
         ),
-        header: vec!["", "path", "UDP, 64 bytes", "ratio", "UDP round trip", "ratio", "TCP, 64 KiB", "ratio"],
-        rows: rows(groups, &[(PROCESSOR_ROUNDS, |path| processor::measure(path).map(Vec::from))])?,
+        header: vec![
+            "",
+            "path",
+            "UDP, 64 bytes",
+            "ratio",
+            "UDP round trip",
+            "ratio",
+            "TCP, 64 KiB",
+            "ratio",
+            "connection",
+            "ratio",
+        ],
+        rows: rows(
+            groups,
+            &[
+                (PROCESSOR_ROUNDS, |path| processor::measure(path).map(Vec::from)),
+                (TCP_ROUNDS, |path| Ok(vec![processor::connection(path)?])),
+            ],
+        )?,
+    })
+}
+
+fn in_frames(groups: &[Group]) -> Result<Section> {
+    Ok(Section {
+        title: "Bulk TCP in frames",
+        how: format!(
+            "Above, 64 KiB cross the LAN in one piece, as between two guests of a hypervisor. Here the LAN cuts them \
+             into frames, and the receiving host checks and merges the frames. The cutting, which a network card would \
+             do, counts too. Nanoseconds of processor time, medians of {TCP_ROUNDS} rounds in turn."
+        ),
+        header: vec!["", "path", "TCP, 64 KiB", "ratio"],
+        rows: rows(groups, &[(TCP_ROUNDS, |path| Ok(vec![processor::tcp(path)?]))])?,
     })
 }
 

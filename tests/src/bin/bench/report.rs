@@ -1,8 +1,7 @@
 //! Output of the benchmark, which docs/benchmarks.md stores.
 
-use std::fmt::Write;
 use std::fs::{self, File, OpenOptions};
-use std::io::Write as _;
+use std::io::Write;
 use std::path::Path;
 use std::process::Command;
 use std::thread;
@@ -19,7 +18,7 @@ const SYNCS: usize = 300;
 /// Size of an append, in bytes.
 const SYNC_BYTES: usize = 256;
 
-/// Returns a description of the machine: cores, kernel, memory and the disk under `dir`.
+/// Returns the commit, and a description of the machine: cores, kernel, memory and the disk under `dir`.
 ///
 /// # Errors
 ///
@@ -34,9 +33,11 @@ pub(crate) fn machine(dir: &Path) -> Result<String> {
     let load = load.split(' ').next().unwrap_or_default();
     let syncs = sync_times(dir)?;
     let filesystem = Command::new("stat").args(["--file-system", "--format=%T"]).arg(dir).output()?;
+    let commit = Command::new("git").args(["describe", "--always", "--dirty"]).output().context("cannot run git")?;
     Ok(format!(
-        "Machine: {cores} cores, {} GB, Linux {}, load {load} before the start; data on {}, where an append of \
-         {SYNC_BYTES} bytes and fdatasync takes {} ms (p50) and {} ms (p99).",
+        "Commit {}. {cores} cores, {} GB, Linux {}, load {load} before the start; data on {}, where an \
+         append of {SYNC_BYTES} bytes and fdatasync takes {} ms (p50) and {} ms (p99).",
+        String::from_utf8_lossy(&commit.stdout).trim(),
         number(kib / 1e6),
         system.release().to_string_lossy(),
         String::from_utf8_lossy(&filesystem.stdout).trim(),
@@ -61,28 +62,19 @@ fn sync_once(file: &mut File) -> Result<std::time::Duration> {
     Ok(start.elapsed())
 }
 
-/// Heading of the results of `make soak`, which takes an hour and is not part of this benchmark.
-const SOAK_HEADING: &str = "\n## An hour of churn\n";
+/// Heading of the text that people write. The text stays in each new report.
+const NOTES_HEADING: &str = "\n## Where peers are ahead\n";
 
-/// Returns the part of an earlier report that the new report keeps.
-pub(crate) fn soak_results(old: &str) -> &str {
-    old.find(SOAK_HEADING).map_or("", |at| &old[at..])
-}
+/// Heading that follows this text.
+const MACHINE_HEADING: &str = "\n## Machine\n";
 
-/// Heading that follows the summary. The summary has no figures of a single run, and stays in each new report.
-const MACHINES_HEADING: &str = "\n## Machines\n";
+/// Returns the text of docs/benchmarks.md, with the notes of the `old` text.
+pub(crate) fn document(old: &str, summary: &Section, machine: &str, sections: &[Section]) -> String {
+    let before_figures = old.split(MACHINE_HEADING).next().unwrap_or_default();
+    let notes = before_figures.find(NOTES_HEADING).map_or("", |start| &before_figures[start..]);
 
-/// Returns the text of docs/benchmarks.md.
-pub(crate) fn document(machine: &str, sections: &[Section]) -> String {
-    let page = include_str!("../../../../docs/benchmarks.md");
-    let summary = page.split(MACHINES_HEADING).next().unwrap_or_default();
-    let mut text = format!("{summary}{MACHINES_HEADING}\n");
-    text.push_str(machine);
-    text.push('\n');
-    for section in sections {
-        // Writing to a string cannot fail.
-        let _ = write!(text, "\n{section}");
-    }
+    let mut text = format!("# Benchmarks\n\n{summary}{notes}{MACHINE_HEADING}\n{machine}\n");
+    text.extend(sections.iter().map(|section| format!("\n{section}")));
     text
 }
 
@@ -91,16 +83,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_is_kept() {
-        let text = document("Machine: new.", &[]);
-        assert!(text.starts_with("# Benchmarks\n\n## Summary\n") && text.ends_with("\n## Machines\n\nMachine: new.\n"));
-        assert!(!text.contains(SOAK_HEADING));
-    }
+    fn only_the_notes_of_the_old_page_stay() {
+        let summary = Section { title: "Summary", how: "New.".to_owned(), header: vec!["ratio"], rows: Vec::new() };
+        let notes = "\n## Where peers are ahead\n\nThere.\n\n## Method\n\nSo.\n";
+        let old = format!("# Benchmarks\n\n## Summary\n\nOld.\n{notes}\n## Machine\n\nOld.\n\n## Writes\n\nOld.\n");
 
-    #[test]
-    fn soak_results_are_kept() {
-        let hour = "\n## An hour of churn\n\nFlat.\n";
-        assert_eq!(soak_results(&format!("# Benchmarks\n\n## Traffic\n\n1\n{hour}")), hour);
-        assert_eq!(soak_results("# Benchmarks\n"), "");
+        let expected = format!("# Benchmarks\n\n{summary}{notes}\n## Machine\n\nNew.\n");
+        assert_eq!(document(&old, &summary, "New.", &[]), expected);
     }
 }

@@ -43,7 +43,17 @@ pub(super) fn udp_sockets(path: &Path) -> Result<[UdpSocket; 2]> {
     Ok([client, server])
 }
 
-fn tcp(path: &Path) -> Result<f64> {
+/// Returns the nanoseconds to open, accept and close a connection.
+pub(super) fn connection(path: &Path) -> Result<f64> {
+    let listener = path.server.enter(|| Ok(TcpListener::bind((path.address, 0))?))?;
+    let server = listener.local_addr()?;
+
+    // The server's end closes first, so that `TIME_WAIT` does not use up the client's ports.
+    path.client.enter(|| nanoseconds(|| TcpStream::connect(server).and_then(|_client| listener.accept().map(drop))))
+}
+
+/// Returns the nanoseconds for 64 KiB of TCP.
+pub(super) fn tcp(path: &Path) -> Result<f64> {
     let listener = path.server.enter(|| Ok(TcpListener::bind((path.address, 0))?))?;
     setsockopt(&listener, sockopt::RcvBufForce, &BUFFER)?;
     let mut sender = path.client.enter(|| Ok(TcpStream::connect(listener.local_addr()?)?))?;
