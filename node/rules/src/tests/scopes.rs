@@ -155,3 +155,15 @@ fn a_pass_over_the_host_keeps_the_notes_of_containers() {
     let notes = pass(&mut settled(&inputs), &inputs, &inputs, [Mark::Host]).desired.notes;
     assert!(notes.concat().contains("IPv6 needs an MTU of 1280"), "{notes:?}");
 }
+
+#[test]
+fn a_change_of_most_endpoints_takes_a_listing_instead_of_lookups() {
+    for (before, after, has_lookups) in [(1, 200, false), (200, 1, false), (190, 200, true)] {
+        let [old, new] = [before, after].map(|containers| inputs(&crowd(containers), true));
+        let mut kernel = settled(&old);
+        let plan = pass(&mut kernel, &old, &new, []);
+
+        assert_eq!(plan.desired.extent.lookups().is_some(), has_lookups, "from {before} to {after} containers");
+        assert_eq!(kernel.objects, settled(&new).objects);
+    }
+}

@@ -18,6 +18,9 @@ use crate::features::services::client::Client;
 use crate::reconcile::diff::{Step, plan};
 use crate::reconcile::scope::{Entry, Mark};
 
+/// Number of changed endpoints above which a listing is cheaper than their lookups, if they are most of all endpoints.
+const MAX_LOOKUPS: usize = 128;
+
 /// Scopes of a pass, besides the host.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Selection {
@@ -165,6 +168,7 @@ impl Inputs {
         selection.endpoints.extend(old.ending.symmetric_difference(&self.ending));
         selection.permits.extend(old.permits.symmetric_difference(&self.permits));
 
+        selection.needs_listing = selection.endpoints.len() > MAX_LOOKUPS.max(self.endpoints.len() / 2);
         self.select_marked(old, marks, &mut selection);
         self.select_whole_sandboxes(old, &mut selection);
         if selection.needs_listing {
