@@ -80,8 +80,9 @@ mkdir -p "$STAGE/$tree/share/doc/pontoon"
 cp LICENSE-* packaging/pontoon.toml "$STAGE"/doc/* "$STAGE/$tree/share/doc/pontoon"
 
 find "$STAGE" -exec touch --no-dereference --date="@$SOURCE_DATE_EPOCH" {} +
-tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner -c "$tree" |
-  gzip "-${LEVEL:-9}" --no-name >"$out/pontoon-$VERSION-linux-$ARCH$flavour.tar.gz" &
+# Without the subshell, `wait` would miss a failure of tar.
+(tar -C "$STAGE" --sort=name --owner=0 --group=0 --numeric-owner -c "$tree" |
+  gzip "-${LEVEL:-9}" --no-name >"$out/pontoon-$VERSION-linux-$ARCH$flavour.tar.gz") &
 for format in "${formats[@]}"; do nfpm package --config packaging/nfpm.yaml --packager "$format" --target "$out" >/dev/null; done
 wait $!
 jq --arg version "$VERSION" --arg time "$(date --utc --date="@$SOURCE_DATE_EPOCH" +%FT%TZ)" -f packaging/sbom.jq \
