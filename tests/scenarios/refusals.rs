@@ -36,6 +36,24 @@ fn all_refused(cluster: &Cluster, table: &[(&str, &str, &[&str])]) -> Result<()>
 }
 
 #[test]
+fn a_subnet_is_compared_with_the_routes_of_this_moment() -> Result<()> {
+    alone(|cluster| {
+        let host = &cluster.hosts()[0].netns;
+
+        for subnet in ["10.77.1.0/24", "10.77.2.0/24", "10.77.3.0/24"] {
+            let create = format!("network create app --subnet {subnet}");
+            host.ip(&format!("route add {subnet} via {ROUTER}"))?;
+            cluster.cli(0).refuses(&create, "ROUTE_OVERLAP", &[subnet])?;
+
+            host.ip(&format!("route del {subnet}"))?;
+            cluster.cli(0).run(&create)?;
+            cluster.cli(0).run("network rm app")?;
+        }
+        Ok(())
+    })
+}
+
+#[test]
 fn subnets() -> Result<()> {
     alone(|cluster| {
         cluster.cli(0).run("network create first --subnet 10.1.0.0/16")?;

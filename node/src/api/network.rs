@@ -55,9 +55,9 @@ impl NetworkService for Networks {
         check_policy(&member, &wanted.labels)?;
         let mut warnings = creation_warnings(&member.store().state(), &wanted);
 
-        // The reports come first, so that an automatic subnet avoids the newest routes and networks.
+        // The reports come first, so that the cluster compares each subnet with the newest routes and networks.
         let engines = if wait { Some(RunningEngines::ask_all(&self.0, &member).await) } else { None };
-        if !wait && wanted.subnets.is_empty() {
+        if !wait {
             responder::report_engine(&self.0, &member).await;
         }
 
