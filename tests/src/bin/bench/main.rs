@@ -41,8 +41,9 @@ use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
+use pontoon_tests::Section;
 use tokio::runtime::Runtime;
 
 /// The allocator of pontoond, for the nodes that run in this process.
@@ -118,51 +119,68 @@ enum Part {
 
 fn main() -> Result<()> {
     let line = CommandLine::parse();
-    match line.step {
-        Some(Step::OneSize(size)) => return scale::print_figures(size),
-        Some(Step::Heartbeats(role)) => return heartbeats::run(&role),
+    match &line.step {
+        Some(Step::OneSize(size)) => return scale::print_figures(*size),
+        Some(Step::Heartbeats(role)) => return heartbeats::run(role),
         None => {}
     }
     let parts = if line.which.is_empty() { Part::value_variants() } else { &line.which };
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;
     let machine = report::machine(&env::temp_dir())?;
     println!("{machine}\n");
+
+    // All parts take an hour, so a failure must not cost the figures of the others.
     let mut sections = Vec::new();
+    let mut failed = Vec::new();
     for part in parts {
-        let measured = match part {
-            Part::Writes => vec![writes::measure(&runtime)?],
-            Part::Failover => vec![
-                failover::measure(&runtime)?,
-                failover::measure_cut(&runtime)?,
-                failover::measure_idle_cut(&runtime)?,
-                handover::measure(&runtime)?,
-            ],
-            Part::CatchUp => vec![catch_up::measure(&runtime)?],
-            Part::Tls => vec![tls::measure(&runtime)?],
-            Part::Path => path::measure()?,
-            Part::Services => services::measure(&runtime)?,
-            Part::Policy => policy::measure(&runtime)?,
-            Part::Program => vec![program::measure(&runtime)?],
-            Part::Memory => vec![memory::measure(&runtime)?],
-            Part::Names => names::measure()?,
-            Part::Docker => docker::measure()?,
-            Part::Consul => vec![classic::measure()?],
-            Part::Minority => vec![minority::measure()?],
-            Part::Diagnosis => vec![diagnosis::measure()?],
-            Part::Discovery => vec![discovery::measure(&runtime, line.containers)?],
-            Part::Growth => vec![growth::measure()?],
-            Part::Boot => vec![boot::measure()?],
-            Part::Observers => observers::measure(&runtime)?,
-            Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],
-        };
-        measured.iter().for_each(|section| println!("{section}"));
-        sections.extend(measured);
+        match measure(*part, &line, &runtime) {
+            Ok(measured) => {
+                measured.iter().for_each(|section| println!("{section}"));
+                sections.extend(measured);
+            }
+            Err(error) => {
+                eprintln!("{part:?} failed: {error:?}\n");
+                failed.push(part);
+            }
+        }
     }
-    if let Some(path) = line.markdown {
-        let old = fs::read_to_string(&path).unwrap_or_default();
+
+    if let Some(path) = &line.markdown {
+        let old = fs::read_to_string(path).unwrap_or_default();
         let summary = headlines::summary(&sections, path.parent().context("the report has no folder")?)?;
         let text = report::document(&old, &summary, &machine, &sections);
-        fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
+        fs::write(path, text).with_context(|| format!("cannot write {}", path.display()))?;
     }
+
+    ensure!(failed.is_empty(), "the report lacks these parts, whose errors are above: {failed:?}");
     Ok(())
+}
+
+fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Section>> {
+    Ok(match part {
+        Part::Writes => vec![writes::measure(runtime)?],
+        Part::Failover => vec![
+            failover::measure(runtime)?,
+            failover::measure_cut(runtime)?,
+            failover::measure_idle_cut(runtime)?,
+            handover::measure(runtime)?,
+        ],
+        Part::CatchUp => vec![catch_up::measure(runtime)?],
+        Part::Tls => vec![tls::measure(runtime)?],
+        Part::Path => path::measure()?,
+        Part::Services => services::measure(runtime)?,
+        Part::Policy => policy::measure(runtime)?,
+        Part::Program => vec![program::measure(runtime)?],
+        Part::Memory => vec![memory::measure(runtime)?],
+        Part::Names => names::measure()?,
+        Part::Docker => docker::measure()?,
+        Part::Consul => vec![classic::measure()?],
+        Part::Minority => vec![minority::measure()?],
+        Part::Diagnosis => vec![diagnosis::measure()?],
+        Part::Discovery => vec![discovery::measure(runtime, line.containers)?],
+        Part::Growth => vec![growth::measure()?],
+        Part::Boot => vec![boot::measure()?],
+        Part::Observers => observers::measure(runtime)?,
+        Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],
+    })
 }

@@ -159,9 +159,10 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
              covers the whole path on both hosts. A connection carries no data. Each system has two hosts with Docker \
              26.1 and its rules, and the overlay with Consul has Docker 20.10. The LANs are bridges that do not call \
              iptables.\n\n\
-             In the rows \"Docker hosts\", the ends are plain namespaces, and `ip` lays out the peers. The routed veth \
-             is Calico's layout without Calico's rules. No bridge calls iptables, and only Pontoon checks the senders. \
-             In the rows \"Docker containers\", the real systems run with their default settings.\n\n\
+             In the rows \"Docker hosts\", the ends are plain namespaces, and `ip` lays out the peers, which share two \
+             hosts. The routed veth is Calico's layout without Calico's rules. No bridge calls iptables, and only \
+             Pontoon checks the senders. In the rows \"Docker containers\", the real systems run with their default \
+             settings.\n\n\
              Nanoseconds, medians of {PROCESSOR_ROUNDS} rounds in turn, and of {TCP_ROUNDS} for connections. A ratio \
              compares with the first row of its group, and is the median of the ratios within the rounds."
         ),
