@@ -108,7 +108,7 @@ test-kernels: ## Test on the kernels of Debian releases, in QEMU without KVM (KE
 test-tunnels: KERNELS = bookworm trixie
 test-tunnels: ## Bad days of encrypted networks and of relays, on the kernels of Debian 12 and 13
 	@tests/setup.sh kernels $(KERNELS)
-	@FILTER=tunnels:: LIMIT=4800 tests/kernels/run.sh $(KERNELS)
+	@FILTER=tunnels:: LIMIT=$${LIMIT:-4800} tests/kernels/run.sh $(KERNELS)
 
 fuzz: MINUTES = 5
 fuzz: ## Fuzz each parser for MINUTES=5, guided by coverage (FILTER=backup selects targets; JOBS=1 runs one at a time)

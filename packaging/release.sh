@@ -13,15 +13,7 @@ grep -Eq "^## \[${version//./\\.}\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md 
 [[ -z $(git status --porcelain) ]] || die "there are changes without a commit: git status"
 [[ -z ${TRIPLE:-} ]] || die "a release is built on a machine of its architecture: omit TRIPLE"
 
-# These tests take too long for CI.
-PONTOON_SEED=$RANDOM make --no-print-directory test-long test-engines test-packages test-kernels test-tunnels sim
-make --no-print-directory soak MINUTES=10
-
-# CI repeats the same few seeds. `chaos` and `fuzz` draw their own, and a failure prints its seed or its input.
-for engine in 20.10 26.1 newest; do
-  make --no-print-directory oracle ENGINE="$engine" SEED= FIRST_SEED=$((RANDOM * 100))
-done
-make --no-print-directory test-compose chaos fuzz SEED=
+tests/release.sh
 
 packaging/build.sh
 first=$(mktemp -d)

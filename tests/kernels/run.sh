@@ -32,7 +32,7 @@ initramfs() {
 # `norandmaps`, QEMU translates a program only once.
 boot() {
   local kernel=$1 qemu=$target/kernels/qemu libraries=lib/x86_64-linux-gnu
-  QEMU_MODULE_DIR=$qemu/usr/$libraries/qemu timeout "$limit" \
+  QEMU_MODULE_DIR=$qemu/usr/$libraries/qemu timeout --foreground "$limit" \
     "$qemu/$libraries/ld-linux-x86-64.so.2" --library-path "$qemu/$libraries:$qemu/usr/$libraries" \
     "$qemu/usr/bin/qemu-system-x86_64" -L "$qemu/usr/share/qemu" -L "$qemu/usr/share/seabios" -L "$qemu/usr/lib/ipxe/qemu" \
     -accel tcg -icount shift=0 -m 2048 -no-reboot -display none \

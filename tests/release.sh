@@ -1,0 +1,62 @@
+#!/usr/bin/env bash
+# The tests that take too long for CI. `make release` runs this script in a checkout without changes.
+#
+# The tests take hours. So a failed step does not stop the others, and the next run on the same commit omits the steps
+# that have passed. The table at the end has the results of all runs on this commit.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+unset FILTER SEED MAKEFLAGS MAKELEVEL PONTOON_BUILT
+
+logs=${CARGO_TARGET_DIR:-target}/release-steps/$(git rev-parse --short HEAD)
+mkdir -p "$logs"
+touch "$logs/steps"
+rm -f "$logs/failed"
+source tests/steps.sh
+trap summary EXIT
+
+# Runs make as a step, unless the step has passed: `once NAME ARGUMENT…`.
+once() {
+  grep -Eq "^$1 +passed" "$logs/steps" || step "$1" make "${@:2}" || touch "$logs/failed"
+}
+
+# The guests' clocks count instructions, so the emulators can wait for the processor. Only their limit must be longer.
+emulated() {
+  LIMIT=10800 once "$1-$2" "test-$1" KERNELS="$2"
+}
+
+older_kernels() {
+  emulated kernels bullseye
+  emulated kernels bookworm
+  emulated tunnels bookworm
+}
+
+newest_kernel_and_simulation() {
+  emulated kernels trixie
+  emulated tunnels trixie
+  once sim sim
+}
+
+# Two steps must not wait for the lock of apt or of cargo.
+for purpose in slow consul distributions fuzz; do tests/setup.sh "$purpose"; done
+tests/setup.sh kernels bullseye bookworm trixie
+tests/run.sh
+export PONTOON_BUILT=1
+
+beside older_kernels
+beside newest_kernel_and_simulation
+
+# CI repeats the same few seeds. `chaos` and `fuzz` draw their own, and a failure prints its seed or its input.
+PONTOON_SEED=$RANDOM once long test-long
+once engines test-engines
+once packages test-packages
+once compose test-compose
+for engine in 20.10 26.1 newest; do
+  once "oracle-$engine" oracle ENGINE="$engine" FIRST_SEED=$((RANDOM * 100))
+done
+once soak soak MINUTES=10
+once chaos chaos
+join
+
+# The fuzzers run for a time, and so get all cores.
+once fuzz fuzz
+[[ ! -e $logs/failed ]]
