@@ -10,7 +10,6 @@ packages=$(realpath "${CARGO_TARGET_DIR:-target}")/packages
 version=$(sed -n 's/^version = "\(.*\)"$/\1/p' Cargo.toml)
 grep -Eq "^## \[${version//./\\.}\] - [0-9]{4}-[0-9]{2}-[0-9]{2}$" CHANGELOG.md ||
   die "CHANGELOG.md has no section \"## [$version] - YYYY-MM-DD\""
-[[ -z $(git status --porcelain) ]] || die "there are changes without a commit: git status"
 [[ -z ${TRIPLE:-} ]] || die "a release is built on a machine of its architecture: omit TRIPLE"
 
 tests/release.sh

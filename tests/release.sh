@@ -1,5 +1,6 @@
 #!/usr/bin/env bash
-# The tests that take too long for CI. `make release` runs this script in a checkout without changes.
+# The tests that take too long for CI. `make release` runs this script.
+# `tests/release.sh tunnels` runs only the steps whose names match this regular expression.
 #
 # The tests take hours. So a failed step does not stop the others, and the next run on the same commit omits the steps
 # that have passed. The table at the end has the results of all runs on this commit.
@@ -7,6 +8,10 @@ set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 unset FILTER SEED MAKEFLAGS MAKELEVEL PONTOON_BUILT
 
+# The results count for the commit.
+[[ -z $(git status --porcelain) ]] || { echo "There are changes without a commit: git status" >&2; exit 2; }
+
+selection=${1:-.}
 logs=${CARGO_TARGET_DIR:-target}/release-steps/$(git rev-parse --short HEAD)
 mkdir -p "$logs"
 touch "$logs/steps"
@@ -16,6 +21,7 @@ trap summary EXIT
 
 # Runs make as a step, unless the step has passed: `once NAME ARGUMENT…`.
 once() {
+  [[ $1 =~ $selection ]] || return 0
   grep -Eq "^$1 +passed" "$logs/steps" || step "$1" make "${@:2}" || touch "$logs/failed"
 }
 
