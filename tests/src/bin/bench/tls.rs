@@ -68,10 +68,10 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
             "Two clusters of three nodes run at the same time, and are measured in turn. One cluster is built without \
              TLS, with the feature \"plaintext\", which exists only for this benchmark. Leases: clients request and \
              release addresses at the plugin sockets of all nodes, as an engine does. Each request and each release \
-             counts, and has its own connection. Labels: `node label` with a short value through all nodes (gRPC over \
-             the unix socket). {ROUNDS} turns of {} s each; medians of the rates. Connections: the time from the \
-             start of a connection to the answer of the first call. {CONNECTIONS} connections to each cluster, one \
-             after the other; medians, milliseconds.",
+             counts, and has its own connection. A node's spare addresses need no write. Labels: `node label` with a \
+             short value through all nodes (gRPC over the unix socket). {ROUNDS} turns of {} s each; medians of the \
+             rates. Connections: the time from the start of a connection to the answer of the first call. \
+             {CONNECTIONS} connections to each cluster, one after the other; medians, milliseconds.",
             MEASUREMENT.as_secs_f64()
         ),
         header: vec!["", "TLS", "plaintext", "TLS over plaintext, %"],
