@@ -32,7 +32,7 @@ fn on_last_host(cluster: &Cluster, nft: &str) -> Result<()> {
 }
 
 #[test]
-fn a_broken_path_and_an_unconfirmed_host_are_the_last_choice() -> Result<()> {
+fn a_path_that_breaks_at_once_and_an_unconfirmed_host_are_the_last_choice() -> Result<()> {
     run(|cluster| {
         cluster.cli(0).run("network create app")?;
         let attach = |host: usize| Member::attach(cluster, host, NAMES[host], "app", "--alias site");
@@ -40,6 +40,7 @@ fn a_broken_path_and_an_unconfirmed_host_are_the_last_choice() -> Result<()> {
         let entries = publish(cluster)?;
         let comes_to = |cluster: &Cluster, state| wait_for(state, SOON * 2, || has_state(cluster, 0, "w3", state));
 
+        // The hosts share their first network only now, and so are in the long pause between two probes.
         let begun = Instant::now();
         on_last_host(cluster, BLOCK)?;
         comes_to(cluster, "unreachable")?;

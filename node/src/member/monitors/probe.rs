@@ -301,6 +301,16 @@ pub(crate) async fn run(member: Arc<Member>, names: KernelNames, task: Task) {
     member.unless_stopped(async { tokio::join!(ask(&member, &names, task), answer(&member, &names)) }).await;
 }
 
+/// Waits until a task's period is short. The first shared network then ends a long pause of the task.
+pub(super) async fn until_period_is_short(period: impl Fn() -> Duration) {
+    loop {
+        sleep(SHORT_PERIOD).await;
+        if period() <= SHORT_PERIOD {
+            return;
+        }
+    }
+}
+
 /// Task that repeats the probes.
 struct Rounds<'a> {
     member: &'a Member,
@@ -315,6 +325,10 @@ impl Periodic for Rounds<'_> {
 
         let all_answer = self.member.monitors.probes.results.silent().is_empty();
         Ok(if all_answer { self.member.probe_period() } else { SHORT_PERIOD })
+    }
+
+    async fn wake(&mut self) {
+        until_period_is_short(|| self.member.probe_period()).await;
     }
 }
 

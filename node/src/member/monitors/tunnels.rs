@@ -12,7 +12,7 @@ use pontoon_rules::diagnosis::doctor::PathSizes;
 use pontoon_store::model::id::NodeId;
 use tokio::task::spawn_blocking;
 
-use super::probe::{PERIOD, ProbeResults, SMALLEST_PROBE};
+use super::probe::{PERIOD, ProbeResults, SMALLEST_PROBE, until_period_is_short};
 use crate::error::DaemonError;
 use crate::kernel::{self, ClearPackets};
 use crate::member::Member;
@@ -151,6 +151,14 @@ impl Periodic for TunnelTests {
             }
         }
 
-        Ok(if peers(member).is_empty() { PERIOD } else { member.probe_period() })
+        Ok(period(member))
     }
+
+    async fn wake(&mut self) {
+        until_period_is_short(|| period(&self.member)).await;
+    }
+}
+
+fn period(member: &Member) -> Duration {
+    if peers(member).is_empty() { PERIOD } else { member.probe_period() }
 }
