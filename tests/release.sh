@@ -65,4 +65,7 @@ join
 
 # The fuzzers run for a time, and so get all cores.
 once fuzz fuzz
+
+cut -d' ' -f1 "$logs/steps" | grep -E "$selection" >/dev/null ||
+  { echo "No step matches \"$selection\". $0 has the names." >&2; exit 2; }
 [[ ! -e $logs/failed ]]
