@@ -12,14 +12,14 @@ use pontoon_rules::dataplane::probe;
 use pontoon_rules::diagnosis::paths::{self, Measurements, Replies};
 use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::tasks::Task;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 use tracing::debug;
 
 use super::hosts;
 use crate::error::DaemonError;
 use crate::kernel::{self, KernelError};
 use crate::member::Member;
-use crate::periodic::{Periodic, repeat};
+use crate::periodic::{Periodic, changed, repeat};
 
 /// Period of the probes.
 pub(crate) const PERIOD: Duration = Duration::from_secs(10);
@@ -27,6 +27,9 @@ pub(crate) const PERIOD: Duration = Duration::from_secs(10);
 /// Period of the probes while this node shares a network, or while a node does not answer. Services and names must
 /// avoid a broken path within 10 s.
 pub(super) const SHORT_PERIOD: Duration = Duration::from_secs(3);
+
+/// Pause between two checks of the state, so that a stream of writes costs few checks.
+const CHECK_PAUSE: Duration = Duration::from_millis(250);
 
 /// Number of VXLAN probes without a reply after which a node's containers are the last choice. A restarting daemon misses
 /// fewer probes.
@@ -301,14 +304,20 @@ pub(crate) async fn run(member: Arc<Member>, names: KernelNames, task: Task) {
     member.unless_stopped(async { tokio::join!(ask(&member, &names, task), answer(&member, &names)) }).await;
 }
 
-/// Waits until a task's period is short. The first shared network then ends a long pause of the task.
-pub(super) async fn until_period_is_short(period: impl Fn() -> Duration) {
-    loop {
-        sleep(SHORT_PERIOD).await;
-        if period() <= SHORT_PERIOD {
-            return;
-        }
+/// Waits until a condition on the state holds. Checks it after passes of the reconcile loop, so an idle node sleeps.
+pub(super) async fn until(member: &Member, holds: impl Fn() -> bool) {
+    let mut passes = member.reconciler.status();
+    while !holds() {
+        changed(&mut passes).await;
+        sleep(CHECK_PAUSE).await;
     }
+}
+
+/// Waits until a task's period is short, and one such period is over. The first shared network thus ends a long pause.
+pub(super) async fn after_short_period(member: &Member, period: impl Fn(&Member) -> Duration) {
+    let earliest = Instant::now() + SHORT_PERIOD;
+    until(member, || period(member) <= SHORT_PERIOD).await;
+    sleep_until(earliest).await;
 }
 
 /// Task that repeats the probes.
@@ -328,7 +337,7 @@ impl Periodic for Rounds<'_> {
     }
 
     async fn wake(&mut self) {
-        until_period_is_short(|| self.member.probe_period()).await;
+        after_short_period(self.member, Member::probe_period).await;
     }
 }
 

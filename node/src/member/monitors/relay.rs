@@ -18,20 +18,19 @@ use pontoon_store::StoreSlot;
 use pontoon_store::model::encryption::Slot;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::state::State;
-use pontoon_store::rt::{wall_clock, watch};
+use pontoon_store::rt::wall_clock;
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 use tracing::{debug, info};
 
-use super::probe::{SHORT_PERIOD, SMALLEST_PROBE};
+use super::probe::{SHORT_PERIOD, SMALLEST_PROBE, until};
 use super::tunnels;
 use crate::error::DaemonError;
 use crate::kernel::{self, KernelError};
 use crate::member::Member;
-use crate::periodic::{PERIOD, Periodic, changed};
-use crate::reconcile::DataPlaneStatus;
+use crate::periodic::{PERIOD, Periodic};
 
-/// Pause between two rounds while a path is new or in doubt, and between two checks of the state.
+/// Pause between two rounds while a path is new or in doubt.
 const SHORT_PAUSE: Duration = Duration::from_millis(250);
 /// Maximum time for a list of public endpoints. The choices of the round wait for the list.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -106,8 +105,6 @@ pub(crate) struct PathChooser {
     member: Arc<Member>,
     slot: StoreSlot,
     names: KernelNames,
-    /// Status of the reconcile loop, which changes with the state.
-    passes: watch::Receiver<DataPlaneStatus>,
     started: Instant,
     /// Mesh of the latest round.
     mesh: Option<Mesh>,
@@ -121,7 +118,6 @@ pub(crate) struct PathChooser {
 impl PathChooser {
     pub(crate) fn new(member: Arc<Member>, slot: StoreSlot, names: KernelNames) -> Self {
         Self {
-            passes: member.reconciler.status(),
             member,
             slot,
             names,
@@ -139,7 +135,7 @@ impl PathChooser {
 
     /// Returns the mesh, once the kernel can have its objects.
     fn current_mesh(&self) -> Option<Mesh> {
-        let has_passed = self.passes.borrow().first_pass_done;
+        let has_passed = self.member.reconciler.status().borrow().first_pass_done;
         mesh(&self.member).filter(|_| has_passed)
     }
 
@@ -267,9 +263,7 @@ impl Periodic for PathChooser {
         let period = self.mesh.as_ref().map(|_| self.member.probe_period());
 
         // The first container on a shared network shortens the period.
-        while self.current_mesh() == self.mesh && period.is_none_or(|period| period <= self.member.probe_period()) {
-            changed(&mut self.passes).await;
-            sleep(SHORT_PAUSE).await;
-        }
+        let is_shorter = || period.is_some_and(|period| self.member.probe_period() < period);
+        until(&self.member, || self.current_mesh() != self.mesh || is_shorter()).await;
     }
 }

@@ -12,7 +12,7 @@ use pontoon_rules::diagnosis::doctor::PathSizes;
 use pontoon_store::model::id::NodeId;
 use tokio::task::spawn_blocking;
 
-use super::probe::{PERIOD, ProbeResults, SMALLEST_PROBE, until_period_is_short};
+use super::probe::{PERIOD, ProbeResults, SMALLEST_PROBE, after_short_period};
 use crate::error::DaemonError;
 use crate::kernel::{self, ClearPackets};
 use crate::member::Member;
@@ -155,7 +155,7 @@ impl Periodic for TunnelTests {
     }
 
     async fn wake(&mut self) {
-        until_period_is_short(|| period(&self.member)).await;
+        after_short_period(&self.member, period).await;
     }
 }
 
