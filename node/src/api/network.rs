@@ -56,10 +56,12 @@ impl NetworkService for Networks {
         let mut warnings = creation_warnings(&member.store().state(), &wanted);
 
         // The reports come first, so that the cluster compares each subnet with the newest routes and networks.
-        let engines = if wait { Some(RunningEngines::ask_all(&self.0, &member).await) } else { None };
-        if !wait {
+        let engines = if wait {
+            Some(RunningEngines::ask_all(&self.0, &member).await)
+        } else {
             responder::report_engine(&self.0, &member).await;
-        }
+            None
+        };
 
         let mut network = expect_network(member.propose(Command::CreateNetwork(wanted), origin.as_ref()).await?)?;
         if mtu_auto || description.is_some() {
