@@ -18,8 +18,8 @@ step() {
 # Runs a function in the background. Without `niceness`, it gets only the processor time that the tests leave. `join`
 # prints the output.
 beside() {
-  # Without the trap, a background job would ignore Ctrl-C.
-  (trap - INT && renice --priority "${niceness:-19}" --pid "$BASHPID" >/dev/null && "$@") >"$logs/lane-${#lanes[@]}" 2>&1 &
+  # Without the trap, a background job would ignore Ctrl-C. The process id keeps the logs of two runs apart.
+  (trap - INT && renice --priority "${niceness:-19}" --pid "$BASHPID" >/dev/null && "$@") >"$logs/lane-$$-${#lanes[@]}" 2>&1 &
   lanes+=($!)
 }
 
@@ -27,7 +27,7 @@ join() {
   local lane status=0
   for lane in "${!lanes[@]}"; do
     wait "${lanes[lane]}" || status=1
-    cat "$logs/lane-$lane"
+    cat "$logs/lane-$$-$lane"
   done
   lanes=()
   return "$status"
