@@ -206,7 +206,7 @@ fn networks(cluster: &Cluster, version: &str) -> Result<Section> {
     Ok(Section {
         title: "`docker network create`, and the network on the other host",
         how: format!(
-            "The same hosts, with Docker {version}. The first row is the duration of the command. The second row is \
+            "The same hosts run Docker {version}. The first row is the duration of the command. The second row is \
              the time from the start of the command until `docker network ls` on the other host lists the network. \
              The benchmark repeats `docker network ls` without a pause. For the minimal \
              driver, the benchmark itself creates the network in the other engine, as soon as the first engine \

@@ -63,7 +63,7 @@ pub(crate) fn measure(cluster: &mut Cluster) -> Result<Section> {
     Ok(Section {
         title: "Replacement of two of five voters",
         how: format!(
-            "The same {} daemons, which replace a voter after {AFTER} without an answer. The leader and another voter \
+            "The same {} daemons replace a voter after {AFTER} without an answer. The leader and another voter \
              are killed, and start again only after the measurement. Meanwhile, a voter and an observer create networks, and attach and detach \
              containers. {} containers ping each other. They are on voters (also on the killed voters), on a learner \
              and on observers. Afterwards, every node must have all acknowledged writes. The benchmark fails if a \
