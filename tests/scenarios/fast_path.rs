@@ -36,6 +36,20 @@ pub(crate) fn takes(cluster: &Cluster, fast: bool, from: &Container, to: IpAddr)
     })
 }
 
+/// Waits until a host reports at least this number of frames on the fast path.
+pub(crate) fn has_forwarded(cluster: &Cluster, host: usize, least: u64) -> Result<()> {
+    // The daemon reads the counter after a change of the host's routing, and otherwise only every 30 s.
+    for verb in ["add", "del"] {
+        cluster.hosts()[host].netns.ip(&format!("rule {verb} priority 40000 table main"))?;
+    }
+
+    wait_for("frames on the fast path", REPAIR, || {
+        let frames = &cluster.status(host)?["data_plane"]["fast_frames"];
+        ensure!(frames.as_u64() >= Some(least), "h{} has forwarded {frames} frames", host + 1);
+        Ok(())
+    })
+}
+
 /// Runs a scenario on two hosts. The scenario gets a container on the first host, and the address of a container on the
 /// second host.
 fn with_pair(scenario: impl FnOnce(&mut Cluster, &Container, IpAddr) -> Result<()>) -> Result<()> {
@@ -61,12 +75,8 @@ fn switches_and_kills_lose_nothing() -> Result<()> {
             takes(cluster, fast, &one, address)?;
             transfer.advances()?;
         }
-        // Only a pass over the host reads the counter, at the latest in the periodic check.
-        let plane = wait_for("the frames to be counted", REPAIR, || {
-            let plane = cluster.status(0)?["data_plane"].clone();
-            ensure!(plane["fast_frames"].as_u64() > Some(200), "{plane}");
-            Ok(plane)
-        })?;
+        has_forwarded(cluster, 0, 201)?;
+        let plane = &cluster.status(0)?["data_plane"];
         ensure!(plane["last_drift"] == "", "{plane}");
         for round in 0..10 {
             cluster.daemon(0).kill9()?;

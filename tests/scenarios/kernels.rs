@@ -11,7 +11,7 @@ use pontoon_tests::lab::{Background, Cluster, Nat, Options, Transfer, run_with};
 use pontoon_tests::wait_for;
 
 use crate::doctor::is_well;
-use crate::fast_path::takes;
+use crate::fast_path::{has_forwarded, takes};
 use crate::services::every_rule_works;
 use crate::tunnels::forgery::forged_frame_arrives;
 use crate::tunnels::{OFF, ON, SOON, VNI, count_vxlan, on_the_lan, on_three_hosts, reaches, relay};
@@ -36,10 +36,8 @@ fn containers_on_two_hosts_reach_each_other() -> Result<()> {
         takes(cluster, false, &two, first.addresses[0])?;
         cluster.daemon(1).up()?;
         takes(cluster, true, &two, first.addresses[0])?;
-        // The counter dates from the latest pass, and a detach causes a pass.
         cluster.cli(0).run("detach --name c3")?;
-        let plane = &cluster.status(0)?["data_plane"];
-        ensure!(plane["fast_frames"].as_u64() >= Some(80), "{plane}");
+        has_forwarded(cluster, 0, 80)?;
         pings.into_iter().try_for_each(|ping| ping.lost_nothing(100).map(drop))?;
         (0..2).try_for_each(|host| is_well(cluster, host).map(drop))
     })

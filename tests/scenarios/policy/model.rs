@@ -8,12 +8,12 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Attached, Cluster, Container, Options, run_with};
 use pontoon_tests::refusal::{DROPPED, fails_as};
-use pontoon_tests::wait_for;
 use rand::prelude::*;
 use serde_json::Value;
 
 use super::grants::while_connecting;
 use super::in_parallel;
+use crate::fast_path::has_forwarded;
 use crate::services::traffic::{Flow, Protocol, Server, Target};
 use crate::services::{SOON, items, restart_all, shows, wait_kernels};
 
@@ -207,19 +207,6 @@ fn switch(cluster: &Cluster, fast: bool) -> Result<()> {
     (0..2).try_for_each(|host| shows(cluster, host, "status", follows))
 }
 
-/// Waits until a host reports frames of the fast path.
-fn has_forwarded(cluster: &Cluster, host: usize) -> Result<()> {
-    // The daemon reads the counter after a change of the host's routing, and otherwise only every 30 s.
-    for verb in ["add", "del"] {
-        cluster.hosts()[host].netns.ip(&format!("rule {verb} priority 40000 table main"))?;
-    }
-    wait_for("frames on the fast path", Duration::from_secs(40), || {
-        let frames = &cluster.status(host)?["data_plane"]["fast_frames"];
-        ensure!(frames.as_u64() >= Some(50), "h{} has forwarded {frames} frames", host + 1);
-        Ok(())
-    })
-}
-
 fn compare(cluster: &mut Cluster, seeds: &[u64]) -> Result<()> {
     cluster.form()?;
     let layouts = seeds.iter().map(|&seed| Layout::create(cluster, seed)).collect::<Result<Vec<_>>>()?;
@@ -227,7 +214,7 @@ fn compare(cluster: &mut Cluster, seeds: &[u64]) -> Result<()> {
     for layout in &layouts {
         while_connecting(&layout.allowed(), || layout.check()).context("with the fast path")?;
     }
-    (0..2).try_for_each(|host| has_forwarded(cluster, host))?;
+    (0..2).try_for_each(|host| has_forwarded(cluster, host, 50))?;
     switch(cluster, false)?;
     check("without the fast path")?;
     switch(cluster, true)?;
