@@ -14,7 +14,7 @@ use std::thread::{self, JoinHandle, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
-use nix::sys::socket::{Shutdown, shutdown};
+use nix::sys::socket::{Backlog, Shutdown, listen, shutdown};
 use parking_lot::Mutex;
 use pontoon_tests::lab::Netns;
 use pontoon_tests::refusal::{UNREACHABLE, fails_as};
@@ -49,6 +49,9 @@ impl Server {
 
     pub(crate) fn at(netns: &Netns, name: &str, address: SocketAddr) -> Result<Self> {
         let (tcp, udp) = netns.enter(|| Ok((TcpListener::bind(address)?, UdpSocket::bind(address)?)))?;
+        // A load that has waited for the processor catches up at once, and would overflow the default queue of 128.
+        listen(&tcp, Backlog::MAXCONN)?;
+
         let sockets = [tcp.try_clone()?.into(), udp.try_clone()?.into()];
         let datagrams = Arc::new(AtomicUsize::new(0));
         let (tcp_name, udp_name, count) = (name.to_owned(), name.to_owned(), datagrams.clone());
