@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use ipnet::IpNet;
@@ -48,6 +49,8 @@ pub(crate) struct EngineFacts {
     pub(crate) migration: tokio::sync::RwLock<()>,
     /// Name and version of the engine; empty while the sync loop has no connection.
     version: Mutex<String>,
+    /// True if the engine can miscount the endpoints that end at the same moment.
+    pub(crate) miscounts_endpoints: AtomicBool,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
     /// Labels that the cluster from before a recovery had, by the id of their container.

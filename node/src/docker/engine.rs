@@ -38,6 +38,8 @@ const DEFAULT_POOLS: [&str; 5] = ["172.17.0.0/16", "172.18.0.0/15", "172.20.0.0/
 const API_INTERNAL_WITHOUT_GATEWAY: u32 = 44;
 /// Minor version of the API of Docker 26, whose aliases lack the short id and the host name.
 const API_ONLY_GIVEN_ALIASES: u32 = 45;
+/// Minor version of the API of Docker 26, the oldest tested engine that counts endpoints correctly.
+const API_EXACT_ENDPOINT_COUNT: u32 = 45;
 /// Minor version of the API of Docker 28, whose networks need no IPv4 subnet.
 const API_OPTIONAL_IPV4: u32 = 48;
 /// Minor version of the API of Docker 28.1, which names its firewall backend.
@@ -204,6 +206,11 @@ impl Engine {
             gateway_mtu: mtu_of(&networks, DOCKER_GATEWAY),
             half: networks.iter().filter(has_only_ipam).map(|network| network.name.clone()).collect(),
         })
+    }
+
+    /// Returns whether the engine can miscount the endpoints that end at the same moment.
+    pub(super) fn miscounts_endpoints(&self) -> bool {
+        !self.has_api(API_EXACT_ENDPOINT_COUNT)
     }
 
     /// Returns whether the engine has at least version 1.`minor` of the API. A version of another form counts as newer.

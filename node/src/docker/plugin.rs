@@ -1,5 +1,6 @@
 //! Plugin socket for Docker's engine: HTTP and JSON over a unix socket.
 
+mod releases;
 mod replay;
 
 use std::io;
@@ -23,6 +24,7 @@ use tracing::{debug, warn};
 use super::{DRIVER, endpoint, ipam, network};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
+use releases::Releases;
 use replay::Replay;
 
 /// Content type of all responses.
@@ -42,11 +44,12 @@ pub(super) const UNANSWERED: &str = "Pontoon cannot answer now: ";
 struct Driver {
     daemon: Arc<Daemon>,
     replay: Arc<Replay>,
+    releases: Releases,
 }
 
 /// Serves the plugin socket until `stop`.
 pub(crate) async fn serve(daemon: Arc<Daemon>, listener: UnixListener, stop: CancellationToken) -> io::Result<()> {
-    let driver = Driver { daemon, replay: Arc::default() };
+    let driver = Driver { daemon, replay: Arc::default(), releases: Releases::default() };
 
     // Use a fallback handler, so that unknown paths also get a JSON response.
     let router = Router::new().fallback(call).layer(DefaultBodyLimit::max(MAX_REQUEST)).with_state(driver);
@@ -55,7 +58,7 @@ pub(crate) async fn serve(daemon: Arc<Daemon>, listener: UnixListener, stop: Can
 
 /// Handles a request. The path names the method.
 async fn call(
-    State(Driver { daemon, replay }): State<Driver>,
+    State(driver): State<Driver>,
     verb: Method,
     address: Uri,
     body: Result<Bytes, BytesRejection>,
@@ -77,10 +80,10 @@ async fn call(
     // Run in a separate task, so that a closed connection cannot interrupt the work halfway.
     let called = method.clone();
     let work = tokio::spawn(async move {
-        let dispatched = timeout(HANDLER_TIMEOUT, dispatch(&daemon, &replay, &called, &body)).await;
+        let dispatched = timeout(HANDLER_TIMEOUT, dispatch(&driver, &called, &body)).await;
         let result = dispatched.unwrap_or(Err(CallError::Late));
         if result.as_ref().is_err_and(CallError::is_unanswered) {
-            daemon.engine.quorum.record_refusal();
+            driver.daemon.engine.quorum.record_refusal();
         }
         result
     });
@@ -214,7 +217,8 @@ fn fixed(method: &str) -> Option<Value> {
 }
 
 /// Runs a method, and returns the body of the response.
-async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -> Result<Value, CallError> {
+async fn dispatch(driver: &Driver, method: &str, body: &[u8]) -> Result<Value, CallError> {
+    let Driver { daemon, replay, releases } = driver;
     if let Some(value) = fixed(method) {
         return Ok(value);
     }
@@ -232,7 +236,11 @@ async fn dispatch(daemon: &Daemon, replay: &Replay, method: &str, body: &[u8]) -
         "IpamDriver.RequestPool" => replay.request_pool(daemon, read(method, body)?).await?,
         "IpamDriver.ReleasePool" => ipam::release_pool(daemon, read(method, body)?).await.map(empty)?,
         "IpamDriver.RequestAddress" => replay.request_address(daemon, read(method, body)?).await?,
-        "IpamDriver.ReleaseAddress" => ipam::release_address(daemon, read(method, body)?).await.map(empty)?,
+        "IpamDriver.ReleaseAddress" => {
+            let released = ipam::release_address(daemon, read(method, body)?).await;
+            releases.wait_for_turn(daemon).await;
+            released.map(empty)?
+        }
         "NetworkDriver.CreateNetwork" => {
             let request = read(method, body)?;
             replay.check_new(daemon, &request)?;

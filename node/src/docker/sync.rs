@@ -7,6 +7,7 @@ mod recreation;
 use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::fmt;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use pontoon_rules::containers::seen::SeenEngine;
@@ -120,6 +121,7 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
 
     let version = format!("Docker {}", engine.version);
     info!(socket = %sync.socket.display(), version, "connected to Docker");
+    sync.facts.miscounts_endpoints.store(engine.miscounts_endpoints(), Ordering::Relaxed);
     sync.facts.set_version(&version);
     // The next pass of the reconcile loop reports the version.
     sync.member.reconciler.mark(Mark::Host);

@@ -9,8 +9,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Cluster, Docker, EngineKind, IMAGE};
 use pontoon_tests::wait_for;
+use serde_json::{Value, json};
 
 use super::{CREATE, appears, on_engines};
+use crate::policy::in_parallel;
 
 /// Number of containers between two kills.
 const KILL_EVERY: usize = 30;
@@ -173,5 +175,27 @@ fn nothing_is_left_of(total: usize) -> Result<()> {
         }
         ensure!(failures.len() < total / 3, "{} of {total} failed", failures.len());
         is_tidy(cluster)
+    })
+}
+
+/// Docker 20.10 miscounts a network's endpoints if it gets many answers at the same moment, as in `docker compose down`.
+#[test]
+fn a_network_can_be_removed_after_twenty_containers_leave_at_once_before_release() -> Result<()> {
+    on_engines(&[EngineKind::Debian], |cluster| {
+        let engine: &Docker = cluster.engine(0);
+        let names = Vec::from_iter((0..20).map(|number| format!("c{number}")));
+        in_parallel(&names, |name| engine.docker(&format!("run -d --name {name} {IMAGE}")).map(drop))?;
+
+        for round in 0..20 {
+            let request = |verb: &str, name: &String| {
+                engine.api(&format!("POST /networks/n{round}/{verb}"), &json!({ "Container": name })).map(drop)
+            };
+            engine.docker(&format!("{CREATE} --internal n{round}"))?;
+            names.iter().try_for_each(|name| request("connect", name))?;
+
+            in_parallel(&names, |name| request("disconnect", name))?;
+            engine.api(&format!("DELETE /networks/n{round}"), &Value::Null)?;
+        }
+        Ok(())
     })
 }
