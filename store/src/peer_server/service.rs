@@ -1,6 +1,5 @@
 //! Server side of the calls between members.
 
-use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
@@ -358,7 +357,7 @@ impl v1::entrance_server::Entrance for Service {
             cluster_id: store.cluster().to_string(),
             node_id: admitted.id.0,
             raft_id: admitted.raft_id.0,
-            members: members_for_newcomer(&store),
+            members: store.jobs.local.members(),
             observer: store.jobs.local.is_membership_full() || admitted.voting == Voting::Demoted,
             certificate: Some(certificate.into()),
             cluster_key: store
@@ -435,20 +434,6 @@ impl Service {
             }
         }
     }
-}
-
-/// Returns the members with the addresses in the state. The membership follows a move only after a moment, and no member
-/// calls a new observer that has an old address.
-fn members_for_newcomer(store: &Store) -> BTreeMap<u64, v1::RaftMember> {
-    let mut members = store.jobs.local.members();
-    let state = store.state();
-
-    for (id, member) in &mut members {
-        if let Some(node) = state.node_with_raft_id(RaftId(*id)) {
-            member.address = node.advertise.to_string();
-        }
-    }
-    members
 }
 
 /// Checks that a new node answers at its advertise address. The other members must be able to reach the node there.

@@ -21,7 +21,7 @@ use crate::raft::probe::Probe;
 use crate::raft::read_lock::StateGuard;
 use crate::raft::state_machine::SharedState;
 use crate::raft::status::RaftStatus;
-use crate::raft::types::{Membership, RaftPeer, StoredMembership};
+use crate::raft::types::{Membership, RaftPeer, StoredMembership, index_of};
 use crate::rt::{timeout, watch};
 use crate::thread_safe::ThreadSafe;
 use crate::tls::NodeKey;
@@ -247,8 +247,25 @@ impl LocalNode {
 
     /// Returns the members, for a newcomer.
     pub(crate) fn members(&self) -> BTreeMap<u64, v1::RaftMember> {
-        let membership = self.membership();
-        membership.nodes().map(|(id, peer)| (*id, convert::peer_out(peer))).collect()
+        self.with_latest_addresses(&self.membership()).members
+    }
+
+    /// Returns a membership for a node that will call the members. A move changes the state first, and the membership
+    /// only after a moment. No member calls an observer, so an observer with an old address can lose the cluster.
+    pub(super) fn with_latest_addresses(&self, membership: &StoredMembership) -> v1::Membership {
+        let mut latest = convert::membership_out(membership.membership());
+        let state = self.state();
+        // A follower knows a membership before it has applied the entries up to there.
+        if state.applied_index < index_of(*membership.log_id()) {
+            return latest;
+        }
+
+        for (id, member) in &mut latest.members {
+            if let Some(node) = state.node_with_raft_id(RaftId(*id)) {
+                member.address = node.advertise.to_string();
+            }
+        }
+        latest
     }
 
     /// Returns whether the Raft membership is full. A newcomer becomes an observer then.

@@ -186,7 +186,7 @@ impl HeartbeatRelay {
         v1::AttendResponse {
             term: status.term,
             leader: status.leader.unwrap_or(0),
-            membership: is_committed.then(|| convert::membership_out(membership.membership())),
+            membership: is_committed.then(|| self.local.with_latest_addresses(membership)),
             membership_log_id: membership.log_id().as_ref().map(convert::log_id_out),
             committed: status.committed.as_ref().map(convert::log_id_out),
         }

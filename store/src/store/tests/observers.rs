@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use pontoon_timing::bench_bound;
 
 use super::*;
+use crate::model::command::MoveNode;
 use crate::model::log_index::LogIndex;
 use crate::model::object::Voting;
 use crate::model::state::State;
@@ -407,4 +408,33 @@ async fn a_new_learner_is_not_down_while_it_opens_its_log() {
     daemons[3].store().other_role().await;
     let down = tokio::time::timeout(lead.jobs.options.timing.down_after * 2, until("the node to be down", is_down));
     assert!(down.await.is_err(), "the node is down, although the node sends heartbeats");
+}
+
+/// No member calls an observer, so an observer that takes over the old address never finds the only member again.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_that_joins_just_after_a_move_keeps_the_new_address() {
+    let server = Daemon::start(1).await;
+    server.found().await;
+    let store = server.store();
+    let move_to = |advertise| {
+        let moved = MoveNode { node: store.node(), advertise, data_addr: server.data_addr };
+        store.propose(Command::MoveNode(moved), DEADLINE)
+    };
+
+    let closed = TcpListener::bind((own_loopback(), 0)).await.unwrap().local_addr().unwrap();
+    move_to(closed).await.unwrap();
+    until("the membership has the old address", || store.peers()[&FOUNDER].address == closed.to_string()).await;
+    let _frozen_membership = store.jobs.upkeep.change_lock().lock().await;
+    move_to(server.address).await.unwrap();
+
+    let home = Daemon::start(2).await;
+    let node = AdmitNode { behind_nat: true, ..home.admission() };
+    let admitted = admit(&home.key, server.address, &node, DEADLINE).await.unwrap();
+    home.key.certify(admitted.certificate).unwrap();
+    let options = StoreOptions { members: admitted.members, ..home.options(admitted.raft_id) };
+    let observer = Store::observe(options, None).await.unwrap();
+
+    until("a heartbeat is answered", || observer.jobs.local.leader().is_some()).await;
+    assert_eq!(observer.peers()[&FOUNDER], server.peer());
+    until("the observer has the state", || observer.state().nodes.contains_key(&admitted.node)).await;
 }
