@@ -229,7 +229,7 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
     let forwarder = member.clone();
     let mut spawned = vec![
         spawn_loop(member, tasks.task("changes"), async move {
-            forwarder.unless_stopped(forwarder.forward_changes()).await.unwrap_or_default()
+            forwarder.unless_stopped(forwarder.containers.forward_changes(forwarder.store())).await.unwrap_or_default()
         }),
         spawn_periodic(member, tasks.task("containers"), Reporter::new(member.clone())),
         spawn_loop(member, tasks.task("holders"), holders::run(member.clone(), daemon.slot.clone())),

@@ -45,7 +45,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     let mut answer = v1::InquireResponse::default();
 
     if request == v1::InquireRequest::default() {
-        answer.takeovers = member.known_takeovers();
+        answer.takeovers = member.table().known_takeovers();
     }
     answer_why(daemon, &member, &request, &mut answer).await?;
 
@@ -80,7 +80,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if request.public_endpoints {
         answer.public_endpoints = relay::public_endpoints(&member, &daemon.config.names()).await?;
     }
-    answer.rivals = member.rivals();
+    answer.rivals = member.table().rivals();
     if request.holders {
         answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
     }

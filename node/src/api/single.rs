@@ -38,7 +38,7 @@ impl SingleService for Choices {
 
 /// Returns the name of the container that the user means.
 fn find(member: &Member, node: &str, wanted: &str) -> Result<String, DaemonError> {
-    match &member.roles().called(wanted)[..] {
+    match &member.table().roles().called(wanted)[..] {
         [only] => Ok(only.clone()),
         [] => {
             let message = format!("no container {wanted:?} has run on {node} with the label {SINGLE_LABEL}");
@@ -54,7 +54,7 @@ fn find(member: &Member, node: &str, wanted: &str) -> Result<String, DaemonError
 
 /// Returns the warnings about the hosts that have not followed the choice.
 fn warnings(member: &Member, container: &str) -> Vec<String> {
-    let roles = member.roles();
+    let roles = member.table().roles();
     let state = member.view();
 
     let silent = roles.excused_by(container).filter_map(|id| state.nodes.get(&id));

@@ -65,7 +65,7 @@ async fn take_over(
         let view = basis.state(&member);
         DeadHost::new(&view, member.node(), &host).takeovers(&named, others_answer, origin.as_ref())?
     };
-    member.take_over(&takeovers).await?;
+    member.table().take_over(&takeovers).await?;
 
     if has_majority {
         let _ = timeout(WRITE_DEADLINE, member.changes().wait_for(|_| is_logged(&member))).await;
@@ -85,7 +85,7 @@ fn check_able(member: &Member, host: &Node) -> Result<(), DaemonError> {
         Err(DaemonError::new(kind, format!("cannot take over from {}: {why}", host.name), hint))
     };
     let other_host = "run the command on the host that is to run the containers";
-    let has_table = member.has_table();
+    let has_table = member.table().exists();
     let state = member.replica();
 
     if host.id == member.node() {
@@ -149,7 +149,7 @@ async fn others_answer(member: &Member, host: &Node) -> bool {
 
 /// Returns whether the log has all takeovers of this node.
 fn is_logged(member: &Member) -> bool {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let mut pending = table.holdings.values().flat_map(|holding| holding.takeovers());
 
     pending.all(|takeover| takeover.node != member.node())

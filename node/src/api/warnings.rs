@@ -132,7 +132,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(disk_space_warning(status, member.store().observes()));
     warnings.extend(in_memory(status));
 
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     warnings.extend(coded(Code::Takeover, takeover::warnings(state, member.node(), &table)));
     warnings.extend(member.warnings.all());
     for refused in member.local_endpoints.refused_networks.lock().values() {
@@ -163,7 +163,7 @@ fn of_other_hosts(member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> V
     warnings.extend(coded(Code::Tunnel, encryption::own_warnings(member, state, runs)));
 
     let name_of = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
-    let clocks = member.clocks();
+    let clocks = member.monitors.clocks.lock().clone();
     let differences = clocks.ahead_ms.into_iter().filter_map(|(id, ahead)| clock::warning(name_of(&id)?, ahead));
     warnings.extend(coded(Code::Clock, differences));
 

@@ -66,7 +66,7 @@ impl Periodic for ListingWriter {
         self.member.warnings.set_texts(Code::ContainerHidden, hidden.into_values());
 
         for (network, listings) in listings {
-            match self.member.record(network, Event::Listed(listings)).await {
+            match self.member.table().record(network, Event::Listed(listings)).await {
                 // The network may have gone in the meantime.
                 Err(error) if !error.is_not_found() => return Err(error),
                 _ => {}
@@ -105,7 +105,7 @@ impl ListingWriter {
         self.changes.borrow_and_update();
         let inventory = self.inventory.borrow_and_update().clone()?;
         let inventory = if self.engine.version().is_empty() { self.with_ends(inventory) } else { inventory };
-        let table = self.member.table()?;
+        let table = self.member.table().get()?;
 
         let state = self.member.replica();
         let networks = state.networks.values().filter(|network| !network.discover.is_empty());

@@ -90,7 +90,7 @@ async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEn
     let is_omitted = address.is_empty() && !address_ipv6.is_empty();
     if is_omitted || (!interface.address_ipv6.is_empty() && switches_ipv6_off(options.get(SYSCTLS))) {
         address_ipv6.clear();
-        member.record_ipv6_switches([(endpoint.id, true)].into()).await?;
+        member.table().record_ipv6_switches([(endpoint.id, true)].into()).await?;
     }
     Ok(json!({ "Interface": Interface { address, address_ipv6, mac_address } }))
 }
@@ -134,7 +134,7 @@ pub(super) async fn join(
     })?;
     wait_for_interface(&member, &endpoint).await?;
 
-    if member.has_table() {
+    if member.table().exists() {
         Joining { daemon, member: &member, endpoint: &endpoint, request: &request, caller }.identify().await;
         single::decide_before_start(&member, &daemon.slot, &endpoint).await?;
         spread(daemon, &member, &endpoint).await;
@@ -154,9 +154,9 @@ pub(super) async fn join(
 async fn spread(daemon: &Daemon, member: &Member, endpoint: &Endpoint) {
     if member.view().networks.get(&endpoint.network).is_some_and(needs_rules) {
         introduction::introduce(member, &daemon.slot, endpoint).await;
-        member.wait_reported(endpoint).await;
+        member.table().wait_reported(endpoint).await;
     } else {
-        let _ = timeout(HEAD_START, member.wait_reported(endpoint)).await;
+        let _ = timeout(HEAD_START, member.table().wait_reported(endpoint)).await;
     }
 }
 
@@ -167,7 +167,7 @@ async fn wait_for_interface(member: &Member, endpoint: &Endpoint) -> Result<(), 
         && let Ok(report) = pass.report().await
     {
         // After a plain write, the pass may have begun before the replica had the endpoint.
-        let has_endpoint = member.has_table() || report.index >= endpoint.epoch.index();
+        let has_endpoint = member.table().exists() || report.index >= endpoint.epoch.index();
         if has_endpoint && attach::made(member, endpoint, &report).is_ok() {
             return Ok(());
         }
@@ -214,8 +214,8 @@ pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) ->
     let Some(endpoint) = known_endpoint(&member, &request)?.filter(Endpoint::is_up) else { return Ok(()) };
     member.local_endpoints.leaves(endpoint.id);
 
-    member.record_stop(&endpoint).await?;
-    member.wait_reported(&endpoint).await;
+    member.table().record_stop(&endpoint).await?;
+    member.table().wait_reported(&endpoint).await;
     Ok(())
 }
 

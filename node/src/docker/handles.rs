@@ -35,7 +35,9 @@ const CURE: &str = "run docker compose down, or docker network rm; then create t
 pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option<IpNet> {
     let state = member.view();
     let mut named = state.networks.values().filter(|network| !network.provisional);
-    if !member.has_table() || named.all(|network| daemon.engine.networks.has_copy(&state, member.node(), network.id)) {
+    if !member.table().exists()
+        || named.all(|network| daemon.engine.networks.has_copy(&state, member.node(), network.id))
+    {
         return None;
     }
 
@@ -58,7 +60,7 @@ pub(super) fn contains(daemon: &Daemon, member: &Member, pool: IpNet) -> bool {
 
 /// Returns the network that a handle stands for.
 pub(super) fn network(member: &Member, handle: IpNet) -> Option<NetworkId> {
-    member.table()?.network_with_handle(handle.addr())
+    member.table().get()?.network_with_handle(handle.addr())
 }
 
 /// Returns the network that a handle stands for. The engine can start a container before it has told the name.

@@ -89,7 +89,7 @@ impl Joining<'_> {
         let RunningContainer { id, name, aliases, .. } = container;
 
         let names = ContainerNames { id, name, aliases };
-        self.member.record_identity(self.endpoint, names, workload).await.map_err(|error| error.message)
+        self.member.table().record_identity(self.endpoint, names, workload).await.map_err(|error| error.message)
     }
 
     /// Returns the container with the labels that count; `None` if the engine has no container with a usable name.

@@ -431,7 +431,7 @@ pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Re
     let address = parse_address(&request.address)?;
     let Some(network) = network_of_pool(&member, cidr) else { return Ok(()) };
 
-    member.record(network, Event::Declined(address)).await?;
+    member.table().record(network, Event::Declined(address)).await?;
     Ok(())
 }
 

@@ -245,7 +245,7 @@ pub(super) async fn report_made(member: &Member, network: &Network, id: String) 
     }
 
     let known = EngineNetwork { network: network.id, node: member.node(), id, containers: Vec::new() };
-    member.record_copy(known, BTreeSet::new()).await
+    member.table().record_copy(known, BTreeSet::new()).await
 }
 
 /// Returns an error unless the request uses Pontoon's IPAM driver. Another IPAM driver would assign addresses that the
@@ -426,7 +426,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
         match daemon.engine.quorum.unless_lost(remove_from_cluster(daemon, member, &network, removal)).await {
             Ok(true) => return Ok(None),
             Ok(false) => {}
-            Err(error) if error.is_unwritten() && member.has_table() => keep(member, &network, removal, &error),
+            Err(error) if error.is_unwritten() && member.table().exists() => keep(member, &network, removal, &error),
             Err(error) => return Err(error),
         }
     } else {
@@ -437,7 +437,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
         );
     }
 
-    member.forget_copy(network.id).await?;
+    member.table().forget_copy(network.id).await?;
     if is_of_compose(&network) {
         // Compose has waited for this answer, so its time for the creation begins now.
         daemon.engine.networks.vacate(network.id, removal);
@@ -496,8 +496,8 @@ async fn remove_from_cluster(
     match remove_network(member, network.id, silent).await {
         Err(error) if error.is(Reason::NetworkInUse) => {
             keep(member, network, removal, &error);
-            if !is_routine && member.has_table() && is_left_over(&member.view(), member.node(), network.id) {
-                member.record(network.id, Event::Unwanted(true)).await?;
+            if !is_routine && member.table().exists() && is_left_over(&member.view(), member.node(), network.id) {
+                member.table().record(network.id, Event::Unwanted(true)).await?;
             }
             Ok(false)
         }

@@ -75,7 +75,7 @@ pub(crate) async fn restore(
         return Vec::new();
     }
 
-    let _ = timeout(TIMEOUT, member.changes().wait_for(|_| member.has_table())).await;
+    let _ = timeout(TIMEOUT, member.changes().wait_for(|_| member.table().exists())).await;
 
     // All networks come first, because no container can start before.
     let mut warnings = Vec::new();
@@ -120,7 +120,7 @@ async fn adopt(
     network: NetworkId,
     handles: BTreeSet<IpAddr>,
 ) -> Result<(), DaemonError> {
-    member.record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }, handles).await
+    member.table().record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }, handles).await
 }
 
 /// Returns the warning for a network whose containers cannot move.

@@ -81,7 +81,7 @@ pub(super) async fn run(
 
 /// Returns whether a container has lost a network in a takeover. Such a container has its own warning.
 pub(super) fn is_displaced(member: &Member, container_id: &str) -> bool {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     table.holdings.values().flat_map(|holding| holding.displaced()).any(|displaced| displaced.id == container_id)
 }
 

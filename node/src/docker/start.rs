@@ -81,7 +81,7 @@ impl Starting<'_> {
 
         loop {
             let end = Instant::now() + daemon.engine.quorum.timeout(WRITE_DEADLINE);
-            let answer = match member.record_until(end, network, Event::Started(start.clone())).await {
+            let answer = match member.table().record_until(end, network, Event::Started(start.clone())).await {
                 Ok(answer) => answer,
                 Err(error) => return Err(dead_holder::advise_on_mac(daemon, member, network, start.mac, error).await),
             };
@@ -112,7 +112,7 @@ impl Starting<'_> {
 
         let engine_id = start.engine_id.clone();
         let new = self.endpoint(start).await?;
-        self.member.record(self.network, Event::Placed(engine_id, Box::new(placed(&new)))).await?;
+        self.member.table().record(self.network, Event::Placed(engine_id, Box::new(placed(&new)))).await?;
 
         self.member.reconciler.pass_for([new.id]).await?;
         Ok(())
@@ -150,7 +150,7 @@ impl Starting<'_> {
         let fresh = self.daemon.engine.starts.never_started();
         let names = fresh.values().map(String::as_str).chain(name).collect();
 
-        self.member.restore_past(self.network, names).await
+        self.member.table().restore_past(self.network, names).await
     }
 
     /// Ends the selected endpoints whose containers ran when the host went down. The collector may come too late.
@@ -168,7 +168,7 @@ impl Starting<'_> {
         let ids: Vec<_> = selected.iter().map(|own| own.id).collect();
         let pass = member.reconciler.pass_for(ids).await?;
         for endpoint in selected.iter().filter(|own| pass.vanished.contains_key(&own.id)) {
-            member.record_stop(endpoint).await?;
+            member.table().record_stop(endpoint).await?;
         }
         Ok(())
     }
@@ -176,14 +176,14 @@ impl Starting<'_> {
     /// Returns an address that the table now offers to the container.
     async fn acquire(&self, mut request: Request) -> Result<IpAddr, DaemonError> {
         let Self { daemon, member, network } = *self;
-        member.ask_for_takeovers(&daemon.slot).await;
+        member.table().ask_for_takeovers(&daemon.slot).await;
 
         let mut address_wait = AddressWait::new();
         let mut has_asked = false;
         request.is_last_resort = daemon.engine.quorum.is_lost();
 
         loop {
-            let address = match member.record(network, Event::Requested(request.clone())).await? {
+            let address = match member.table().record(network, Event::Requested(request.clone())).await? {
                 Answer::Address(address) => return Ok(address),
                 Answer::Lacks(address) => address,
                 other => return Err(unexpected(&other)),
@@ -206,7 +206,7 @@ impl Starting<'_> {
             let is_restart = refusal.is(Reason::NetworkFull) && daemon.engine.starts.fresh().is_none();
             if refusal.is_unwritten() || is_restart {
                 let last_resort = Event::Requested(Request { is_last_resort: true, ..request.clone() });
-                if let Answer::Address(address) = member.record(network, last_resort).await? {
+                if let Answer::Address(address) = member.table().record(network, last_resort).await? {
                     return Ok(address);
                 }
             }
@@ -234,7 +234,7 @@ impl Starting<'_> {
     async fn grant(&self, wanted: &HoldAddress) -> Result<Outcome, DaemonError> {
         let quorum = &self.daemon.engine.quorum;
         let end = Instant::now() + quorum.timeout(WRITE_DEADLINE);
-        let command = if self.member.has_table() {
+        let command = if self.member.table().exists() {
             Command::GrantAddress(GrantAddress { request: wanted.clone() })
         } else {
             Command::HoldAddress(wanted.clone())

@@ -103,7 +103,7 @@ pub(super) async fn with_any_address(daemon: &Daemon, member: &Member, network: 
 
 /// Returns the ids of the candidates whose name has an address or a reservation on a network.
 fn with_address(member: &Member, network: NetworkId, candidates: &Candidates) -> BTreeSet<String> {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let view = member.view();
     let has_address = |name: &str| {
         let is_kept = match table.holdings.get(&network) {
@@ -145,7 +145,7 @@ async fn without_foreign(daemon: &Daemon, member: &Member, network: NetworkId, c
 
 /// Returns the containers that have lost a reserved address in a takeover. They have no row that would list them.
 fn displaced_with_reservation(member: &Member, network: NetworkId) -> Candidates {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let state = member.view();
 
     let displaced = table.holdings.get(&network).into_iter().flat_map(|holding| holding.displaced());

@@ -419,7 +419,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
             };
 
             let event = Event::Placed(endpoint.engine_id.clone().unwrap_or_default(), Box::new(placed));
-            sync.member.record(endpoint.network, event).await?;
+            sync.member.table().record(endpoint.network, event).await?;
             Ok(())
         }
     }
@@ -428,7 +428,7 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
 /// Releases the addresses of a stopped container.
 async fn forget(member: &Member, endpoint: EndpointId) -> Result<(), DaemonError> {
     let Some(network) = member.view().endpoints.get(&endpoint).map(|known| known.network) else { return Ok(()) };
-    member.record(network, Event::Removed(endpoint)).await?;
+    member.table().record(network, Event::Removed(endpoint)).await?;
     Ok(())
 }
 

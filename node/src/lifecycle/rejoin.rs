@@ -105,7 +105,7 @@ pub(super) async fn depart(
 
 /// Writes the files of a move. [`MOVE`] comes last, because [`finish`] then expects the old state.
 fn save(folder: &Path, member: &Member, old: &State, new: ClusterId) -> io::Result<()> {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let handles = table.holdings.iter().map(|(network, holding)| (network.0, holding.stock.handles.clone())).collect();
     let facts = Move { cluster: new.to_string(), node: member.node().0, handles };
 

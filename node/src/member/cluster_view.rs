@@ -59,7 +59,7 @@ pub(crate) fn own_obstacle(member: &Member, view: &ClusterView<'_>) -> Option<Fi
         return Some(verdict::without_route(address_findings(view)));
     }
 
-    let ahead_ms = member.clocks().ahead_ms;
+    let ahead_ms = member.monitors.clocks.lock().ahead_ms.clone();
     let is_far_off = |node: &&Node| ahead_ms.get(&node.id).is_some_and(|ahead| ahead.unsigned_abs() > DAY_MS);
     let voter = others().filter(|node| view.voters.contains(&node.raft_id)).find(is_far_off)?;
     Some(verdict::out_of_time(&voter.name))

@@ -40,6 +40,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, Table};
+use pontoon_store::Store;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -56,7 +57,7 @@ use self::past::PastFile;
 use self::plain::PlainWrites;
 use self::roles::RoleFile;
 use self::throttle::Throttle;
-use self::view::{ViewCache, ViewState};
+use self::view::ViewCache;
 use super::journal::Reuses;
 use super::{Member, WRITE_DEADLINE};
 use crate::error::{DaemonError, ErrorKind};
@@ -125,6 +126,24 @@ impl Containers {
         self.changes.subscribe()
     }
 
+    /// Passes the changes of the replica on to [`Self::changes`].
+    pub(crate) async fn forward_changes(&self, store: &Store) {
+        let mut applied = store.applied();
+        let mut throttle = Throttle::new(Instant::now());
+
+        loop {
+            let index = *applied.borrow_and_update();
+            self.changes.send_replace(index);
+
+            if let Some(pause) = throttle.count(Instant::now()) {
+                sleep(pause).await;
+            }
+            if applied.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
     /// Returns a number that grows with each change of the view that is no change of the replica.
     pub(crate) fn revision(&self) -> u64 {
         self.tables.lock().revision
@@ -146,83 +165,64 @@ impl Containers {
     }
 }
 
-impl Member {
-    /// Returns the view: the replica with the containers that the log lacks. The rules of [`pontoon_store::Store::state`]
-    /// apply.
-    pub(crate) fn view(&self) -> ViewState<'_> {
-        self.containers.view(&self.store)
+/// The table of this host, together with the member whose replica its decisions need.
+#[derive(Clone, Copy)]
+pub(crate) struct HostTable<'a> {
+    pub(super) member: &'a Member,
+}
+
+impl HostTable<'_> {
+    /// Returns the table's content, if the node has a table.
+    pub(crate) fn get(self) -> Option<Arc<Table>> {
+        self.member.containers.tables.lock().local.clone()
     }
 
-    /// Returns a receiver that wakes after each change of [`Self::view`]. Unlike the store's own receiver, it takes a
-    /// stream of commits in groups, so a task that always runs must use this one.
-    pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
-        self.containers.changes()
-    }
-
-    /// Passes the changes of the replica on to [`Self::changes`].
-    pub(crate) async fn forward_changes(&self) {
-        let mut applied = self.store.applied();
-        let mut throttle = Throttle::new(Instant::now());
-
-        loop {
-            let index = *applied.borrow_and_update();
-            self.containers.changes.send_replace(index);
-
-            if let Some(pause) = throttle.count(Instant::now()) {
-                sleep(pause).await;
-            }
-            if applied.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Returns this node's table, if the node has one.
-    pub(crate) fn table(&self) -> Option<Arc<Table>> {
-        self.containers.tables.lock().local.clone()
+    /// Returns the table's content. Empty if the node has no table.
+    pub(crate) fn current(self) -> Arc<Table> {
+        self.get().unwrap_or_default()
     }
 
     /// Returns whether this node starts and stops containers without the log.
-    pub(crate) fn has_table(&self) -> bool {
-        self.table().is_some()
+    pub(crate) fn exists(self) -> bool {
+        self.get().is_some()
     }
 
     /// Gives an event to the table. Returns when the result is on disk and in the view. Without a table, the event
     /// becomes a [plain] write.
-    pub(crate) async fn record(&self, network: NetworkId, event: Event) -> Result<Answer, DaemonError> {
+    pub(crate) async fn record(self, network: NetworkId, event: Event) -> Result<Answer, DaemonError> {
         self.record_until(Instant::now() + WRITE_DEADLINE, network, event).await
     }
 
     /// Records an event like [`Self::record`], with a deadline for a plain write.
     pub(crate) async fn record_until(
-        &self,
+        self,
         end: Instant,
         network: NetworkId,
         event: Event,
     ) -> Result<Answer, DaemonError> {
-        let no_creation = self.containers.creation.read().await;
-        if !self.has_table() {
-            return PlainWrites { member: self, network, end }.handle(event).await;
+        let no_creation = self.member.containers.creation.read().await;
+        if !self.exists() {
+            return PlainWrites { member: self.member, network, end }.handle(event).await;
         }
         drop(no_creation);
 
         // The table of an old copy of the data folder can have addresses that this node has returned since.
-        if matches!(event, Event::Requested(_)) && self.store.may_be_older() {
-            self.refresh().await?;
+        if matches!(event, Event::Requested(_)) && self.member.store.may_be_older() {
+            self.member.refresh().await?;
         }
 
         let step = |table: &mut Table, context: Context<'_>| {
             self.check_not_ended(&event)?;
             table.step(context, network, event)
         };
-        Ok(self.change_table(step).await??)
+        Ok(self.change(step).await??)
     }
 
     /// Refuses the start of an endpoint that the engine has ended. The repetition of a running container's start can wait
     /// for its address, and the container can stop meanwhile.
-    fn check_not_ended(&self, event: &Event) -> Result<(), Rejection> {
+    fn check_not_ended(self, event: &Event) -> Result<(), Rejection> {
         match event {
-            Event::Started(start) if self.local_endpoints.has_ended_in_engine(&start.engine_id) => {
+            Event::Started(start) if self.member.local_endpoints.has_ended_in_engine(&start.engine_id) => {
                 Err(Rejection::new(Reason::EndpointNotFound, "the container has stopped meanwhile", "start it again"))
             }
             _ => Ok(()),
@@ -231,7 +231,7 @@ impl Member {
 
     /// Records the container of a starting endpoint. No reader sees the names without the labels.
     pub(crate) async fn record_identity(
-        &self,
+        self,
         endpoint: &Endpoint,
         names: ContainerNames,
         workload: Workload,
@@ -242,44 +242,44 @@ impl Member {
             table.step(context, endpoint.network, identified)?;
             table.step(context, endpoint.network, Event::Labelled(workload))
         };
-        self.change_table(record).await??;
+        self.change(record).await??;
         Ok(())
     }
 
     /// Keeps the addresses that containers with these names had on a removed network, if this node has them again.
-    pub(crate) async fn restore_past(&self, network: NetworkId, names: Vec<&str>) -> Result<(), DaemonError> {
-        let past = self.containers.past.of(names);
-        if past.is_empty() || !self.has_table() {
+    pub(crate) async fn restore_past(self, network: NetworkId, names: Vec<&str>) -> Result<(), DaemonError> {
+        let past = self.member.containers.past.of(names);
+        if past.is_empty() || !self.exists() {
             return Ok(());
         }
 
-        self.change_table(|table, context| table.restore(context, network, &past)).await
+        self.change(|table, context| table.restore(context, network, &past)).await
     }
 
     /// Records the engine's copy of a network. The copy of a network without its final name is known to the log only.
-    pub(crate) async fn record_copy(&self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), DaemonError> {
-        let is_named = self.replica().networks.get(&copy.network).is_some_and(|network| !network.provisional);
+    pub(crate) async fn record_copy(self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), DaemonError> {
+        let is_named = self.member.replica().networks.get(&copy.network).is_some_and(|network| !network.provisional);
 
         if is_named {
             self.record(copy.network, Event::Copied(copy, handles)).await?;
         } else {
-            self.propose(Command::ReportEngineNetwork(copy), None).await?;
+            self.member.propose(Command::ReportEngineNetwork(copy), None).await?;
         }
         Ok(())
     }
 
     /// Records that the engine no longer has a network.
-    pub(crate) async fn forget_copy(&self, network: NetworkId) -> Result<(), DaemonError> {
+    pub(crate) async fn forget_copy(self, network: NetworkId) -> Result<(), DaemonError> {
         // An empty id stands for a missing network.
-        let gone = EngineNetwork { network, node: self.node, id: String::new(), containers: Vec::new() };
+        let gone = EngineNetwork { network, node: self.member.node, id: String::new(), containers: Vec::new() };
         self.record_copy(gone, BTreeSet::new()).await
     }
 
     /// Records the end of an engine's endpoint, and removes its interface.
-    pub(crate) async fn record_stop(&self, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    pub(crate) async fn record_stop(self, endpoint: &Endpoint) -> Result<(), DaemonError> {
         self.record(endpoint.network, Event::Stopped(endpoint.engine_id.clone().unwrap_or_default())).await?;
 
-        let pass = self.reconciler.pass_for([endpoint.id]).await?;
+        let pass = self.member.reconciler.pass_for([endpoint.id]).await?;
         let Some(problem) = pass.not_removed.get(&endpoint.id) else { return Ok(()) };
         let message = format!("cannot remove the interface of endpoint {}: {problem}", endpoint.id);
         Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status"))
@@ -287,20 +287,20 @@ impl Member {
 
     /// Waits until the log has an endpoint's row, so that a user's next command on another host finds the change. Returns
     /// at once while the log takes no reports.
-    pub(crate) async fn wait_reported(&self, endpoint: &Endpoint) {
-        let _ = timeout(REPORT_TIMEOUT, self.changes().wait_for(|_| !self.awaits_report(endpoint))).await;
+    pub(crate) async fn wait_reported(self, endpoint: &Endpoint) {
+        let _ = timeout(REPORT_TIMEOUT, self.member.changes().wait_for(|_| !self.awaits_report(endpoint))).await;
     }
 
     /// Returns whether the log lacks the latest change of an endpoint, and still takes reports.
-    fn awaits_report(&self, endpoint: &Endpoint) -> bool {
-        let Some(holding) = self.table().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
+    fn awaits_report(self, endpoint: &Endpoint) -> bool {
+        let Some(holding) = self.get().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
             return false;
         };
         if holding.stock.is_shared {
             return false;
         }
 
-        let replica = self.replica();
+        let replica = self.member.replica();
         match holding.row(endpoint.id) {
             Some(row) => !row.is_in(&replica),
             None => replica.endpoints.contains_key(&endpoint.id),
@@ -308,18 +308,18 @@ impl Member {
     }
 
     /// Calls `decide` with the inputs of the table's pure functions. The replica is locked during the call.
-    fn with_context<R>(&self, decide: impl FnOnce(Context<'_>) -> R) -> R {
-        let is_cut_off = self.store.live_leader().is_none() || !self.paths().outages().is_empty();
-        let replica = &*self.replica();
+    fn with_context<R>(self, decide: impl FnOnce(Context<'_>) -> R) -> R {
+        let is_cut_off = self.member.store.live_leader().is_none() || !self.member.paths().outages().is_empty();
+        let replica = &*self.member.replica();
         let has_absent_hosts = is_cut_off || replica.nodes.values().any(|node| node.state == NodeState::Down);
 
-        decide(Context { replica, me: self.node, now: wall_clock(), random: rand::random(), has_absent_hosts })
+        decide(Context { replica, me: self.member.node, now: wall_clock(), random: rand::random(), has_absent_hosts })
     }
 
     /// Applies `change` to a copy of the table. Writes a changed copy to disk, and then puts it into the view.
-    async fn change_table<R>(&self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
-        let mut file = self.containers.file.clone().lock_owned().await;
-        let old = self.table();
+    async fn change<R>(self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
+        let mut file = self.member.containers.file.clone().lock_owned().await;
+        let old = self.get();
         let mut new = old.as_deref().cloned().unwrap_or_default();
         let result = self.with_context(|context| change(&mut new, context));
         self.roles().mark(&mut new);
@@ -330,11 +330,11 @@ impl Member {
         self.note_displaced(old.as_deref(), &new);
         for loss in new.losses.drain(..) {
             warn!("{loss}");
-            self.warnings.add_past(loss);
+            self.member.warnings.add_past(loss);
         }
 
         // The thread also publishes the table, so that a cancelled request cannot leave the memory behind the disk.
-        let containers = self.containers.clone();
+        let containers = self.member.containers.clone();
         let write = tokio::task::spawn_blocking(move || -> Result<(), DaemonError> {
             let is_visible = file.write(old.as_deref(), &new).map_err(|error| file.error("write", &error))?;
             if let Some(old) = &old {

@@ -24,17 +24,17 @@ use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{ClusterId, EndpointId, NodeId, RaftId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Node;
+use pontoon_store::rt::watch;
 use pontoon_store::{ReadError, StateGuard, Store, ThreadSafe};
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
-use self::containers::Containers;
 use self::containers::view::ViewState;
+use self::containers::{Containers, HostTable};
 use self::endpoints::local::LocalEndpoints;
 pub use self::endpoints::{attach, journal};
-use self::monitors::clock::ClockComparison;
 use self::monitors::relay::ChosenPaths;
 use crate::error::DaemonError;
 use crate::identity::Membership;
@@ -202,6 +202,23 @@ impl Member {
         self.store.state()
     }
 
+    /// Returns the view: the replica with the containers that the log lacks. The rules of [`pontoon_store::Store::state`]
+    /// apply.
+    pub(crate) fn view(&self) -> ViewState<'_> {
+        self.containers.view(&self.store)
+    }
+
+    /// Returns a receiver that wakes after each change of [`Self::view`]. Unlike the store's own receiver, it takes a
+    /// stream of commits in groups, so a task that always runs must use this one.
+    pub(crate) fn changes(&self) -> watch::Receiver<LogIndex> {
+        self.containers.changes()
+    }
+
+    /// Returns this host's table of containers.
+    pub(crate) fn table(&self) -> HostTable<'_> {
+        HostTable { member: self }
+    }
+
     /// Returns the state that the next member of this daemon takes over, after a change of the node's role.
     pub(crate) fn carried_state(&self) -> CarriedState {
         let reached = *self.store.applied().borrow();
@@ -249,15 +266,6 @@ impl Member {
         let mut repairs = self.repairs.lock();
         *repairs.counts.entry(kind).or_default() += 1;
         repairs.latest = latest;
-    }
-
-    /// Returns the clock comparison with the nodes that answered last time.
-    pub(crate) fn clocks(&self) -> ClockComparison {
-        self.monitors.clocks.lock().clone()
-    }
-
-    fn set_clocks(&self, clocks: ClockComparison) {
-        *self.monitors.clocks.lock() = clocks;
     }
 
     /// Writes through the leader. `origin` is the user who asked for the write.

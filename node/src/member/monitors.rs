@@ -31,7 +31,7 @@ use crate::kernel::route_watch::RouteWatch;
 /// Latest results of the checks.
 #[derive(Default)]
 pub(crate) struct Monitors {
-    pub(super) clocks: Mutex<clock::ClockComparison>,
+    pub(crate) clocks: Mutex<clock::ClockComparison>,
     /// Frames that the guard table has refused or limited.
     pub(crate) drops: Mutex<drops::Drops>,
     /// Places that lose the packets of the tunnels.

@@ -67,7 +67,7 @@ impl ServiceWriter {
         member.warnings.set_texts(Code::ContainerLabel, notes);
 
         for workload in workloads {
-            let failure = member.record(workload.network, Event::Labelled(workload)).await.err();
+            let failure = member.table().record(workload.network, Event::Labelled(workload)).await.err();
 
             // The endpoint may have ended in the meantime.
             if let Some(error) = failure

@@ -114,7 +114,7 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
 /// Completes the removals that only this host's stopped containers have prevented.
 pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError> {
     let member = &sync.member;
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
 
     for (&network, holding) in table.holdings.iter() {
         if !holding.stock.is_unwanted {
@@ -136,7 +136,7 @@ pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError
 
         // The network has got another use since the user's command.
         if is_due || !is_left_over(&member.view(), member.node(), network) {
-            member.record(network, Event::Unwanted(false)).await?;
+            member.table().record(network, Event::Unwanted(false)).await?;
         }
     }
     Ok(())

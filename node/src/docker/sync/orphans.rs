@@ -145,7 +145,7 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
         Orphan::Endpoint(_, _, engine_id) | Orphan::Unstarted(_, _, engine_id) => {
             let endpoint = sync.member.view().endpoint_of_engine(sync.member.node(), engine_id).cloned();
             let Some(endpoint) = endpoint.filter(|endpoint| endpoint.is_up()) else { return Ok(()) };
-            sync.member.record_stop(&endpoint).await?;
+            sync.member.table().record_stop(&endpoint).await?;
         }
         &Orphan::Address(network, address, epoch) => {
             propose(sync, Command::ReleaseAddress { network, address, epoch }).await?;
@@ -162,7 +162,7 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
 async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
     // Both tests need the copy, so they come before its removal from the state.
     let is_loss = !has_twin(sync, network) && !was_removed(sync, network);
-    sync.member.forget_copy(network).await?;
+    sync.member.table().forget_copy(network).await?;
 
     let name = sync.member.view().networks.get(&network).map(|network| network.name.clone());
     if is_loss && let Some(name) = name {

@@ -98,7 +98,7 @@ pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &Eng
         sync.facts.networks.vacancies.lock().remove(&existing.id);
     }
 
-    Ok(sync.member.record_copy(copy.clone(), sync.facts.networks.handles_of(&copy.id)).await?)
+    Ok(sync.member.table().record_copy(copy.clone(), sync.facts.networks.handles_of(&copy.id)).await?)
 }
 
 /// Gives the existing network the settings of the new network.

@@ -130,7 +130,7 @@ async fn restore(
     let Some(settings) = endpoints.find(|settings| settings.endpoint_id == id) else { return Ok(()) };
 
     let network = member.view().network_of_engine(member.node(), &attachment.network).map(|network| network.id);
-    let network = network.filter(|_| member.has_table() && !member.local_endpoints.has_ended_in_engine(id));
+    let network = network.filter(|_| member.table().exists() && !member.local_endpoints.has_ended_in_engine(id));
     let network = network.ok_or_else(|| SyncError::Problems("this node has no table for the network".to_owned()))?;
 
     let place = kernel::free_place(&found.network_settings.sandbox_key).map_err(DaemonError::from)?;

@@ -54,7 +54,7 @@ impl Periodic for TableCreation {
     }
 
     async fn wake(&mut self) {
-        if self.member.has_table() || self.has_failed {
+        if self.member.table().exists() || self.has_failed {
             std::future::pending::<()>().await;
         }
         changed(&mut self.changes).await;
@@ -79,7 +79,7 @@ impl TableCreation {
             let replica = member.replica();
             replica.has_level(BLOCKS) && member.store().is_known_in(&replica)
         };
-        if member.has_table() || !is_possible {
+        if member.table().exists() || !is_possible {
             return Ok(IDLE);
         }
 
@@ -107,7 +107,7 @@ async fn create(member: &Member) -> Result<(), DaemonError> {
     }
     member.refresh().await?;
 
-    let import = member.change_table(|table, context| {
+    let import = member.table().change(|table, context| {
         *table = Table::from_replica(context, |_| false);
         member.containers.roles.change(|roles| roles.recover(table));
     });

@@ -22,7 +22,7 @@ const MAX_CALLS: usize = 64;
 /// Waits for each node with a running container on the endpoint's network, this node too. The row reaches them as
 /// usual: through the log, or else directly.
 pub(crate) async fn introduce(member: &Member, slot: &StoreSlot, endpoint: &Endpoint) {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let Some(row) = table.holdings.get(&endpoint.network).and_then(|holding| holding.row(endpoint.id)) else { return };
     let request = &v1::InquireRequest { starting: Some(row.into()), ..v1::InquireRequest::default() };
 

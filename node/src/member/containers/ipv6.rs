@@ -9,6 +9,7 @@ use pontoon_store::model::id::EndpointId;
 use pontoon_store::tasks::Task;
 use tokio::sync::Notify;
 
+use super::HostTable;
 use crate::error::DaemonError;
 use crate::member::Member;
 
@@ -33,19 +34,19 @@ impl Ipv6Switches {
 
             // After a failure, the next check of the container finds the switch again.
             task.begin();
-            task.end(member.record_ipv6_switches(switches).await);
+            task.end(member.table().record_ipv6_switches(switches).await);
         }
     }
 }
 
-impl Member {
+impl HostTable<'_> {
     /// Records the switches of running containers. The value is true if IPv6 is off.
-    pub(crate) async fn record_ipv6_switches(&self, switches: BTreeMap<EndpointId, bool>) -> Result<(), DaemonError> {
-        if !self.has_table() {
+    pub(crate) async fn record_ipv6_switches(self, switches: BTreeMap<EndpointId, bool>) -> Result<(), DaemonError> {
+        if !self.exists() {
             return Ok(());
         }
 
-        self.change_table(|table, context| {
+        self.change(|table, context| {
             for (endpoint, is_off) in switches {
                 table.set_ipv6_off(context, endpoint, is_off);
             }

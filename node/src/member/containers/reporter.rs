@@ -83,7 +83,7 @@ impl Reporter {
             super::sharing::forget_reported(&self.member);
         }
 
-        let Some(table) = self.member.table() else { return BTreeSet::new() };
+        let Some(table) = self.member.table().get() else { return BTreeSet::new() };
         let replica = self.member.replica();
         let changed_in_log = changed_keys(self.member.store(), self.index, &replica);
         let changed_in_table =
@@ -118,10 +118,10 @@ async fn report(member: &Member, network: NetworkId) -> Result<(), DaemonError> 
 }
 
 async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
-    member.record(network, Event::Replicated).await?;
-    let Some(table) = member.table() else { return Ok(()) };
+    member.table().record(network, Event::Replicated).await?;
+    let Some(table) = member.table().get() else { return Ok(()) };
 
-    if let Some(report) = member.with_context(|context| table.next_report(context, network)) {
+    if let Some(report) = member.table().with_context(|context| table.next_report(context, network)) {
         // An interface must be gone before another node gets its address or its VNI.
         if !report.returned.is_empty() || !table.holdings.contains_key(&network) {
             member.reconciler.pass_for([]).await?;
@@ -134,8 +134,8 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
     }
 
     // A return cannot be undone, and a node without a majority needs all its addresses.
-    if member.with_context(|context| table.has_returns(context, network)) && member.refresh().await.is_ok() {
-        member.record(network, Event::Returning).await?;
+    if member.table().with_context(|context| table.has_returns(context, network)) && member.refresh().await.is_ok() {
+        member.table().record(network, Event::Returning).await?;
     }
     Ok(())
 }

@@ -38,7 +38,7 @@ pub(super) fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
         return BTreeMap::new();
     }
 
-    let reports = member.table().unwrap_or_default().unreported(&member.replica(), member.node());
+    let reports = member.table().current().unreported(&member.replica(), member.node());
     let with_news = reports.iter().filter(|report| report.changes_containers() || !report.takeovers.is_empty());
     with_news.map(|report| (report.network, report.base)).collect()
 }
@@ -56,7 +56,7 @@ async fn mark_overdue(member: &Member, task: &Task) {
         let mut result = Ok(());
         for (network, _) in overdue {
             task.begin();
-            result = result.and(member.record(network, Event::Shared).await.map(drop));
+            result = result.and(member.table().record(network, Event::Shared).await.map(drop));
         }
         task.end(result);
 
@@ -72,7 +72,7 @@ async fn keep_sending(member: &Member, slot: &StoreSlot) {
         // The next round makes up for a failure.
         join_all(calls).await;
 
-        if member.table().is_some_and(|table| table.holdings.values().any(|holding| holding.stock.is_shared)) {
+        if member.table().get().is_some_and(|table| table.holdings.values().any(|holding| holding.stock.is_shared)) {
             let _ = timeout(REPEAT_INTERVAL, changed(&mut changes)).await;
             sleep(COALESCE_DELAY).await;
         } else {
@@ -83,7 +83,7 @@ async fn keep_sending(member: &Member, slot: &StoreSlot) {
 
 /// Returns the rows for each node that can have containers on a shared network.
 fn requests(member: &Member) -> BTreeMap<NodeId, v1::InquireRequest> {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let mut requests = BTreeMap::<NodeId, v1::InquireRequest>::new();
 
     for (&network, holding) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_shared) {
@@ -103,7 +103,7 @@ fn requests(member: &Member) -> BTreeMap<NodeId, v1::InquireRequest> {
 /// Returns this node's rows on a network; `None` while a report is under way. Unless the rows are marked as shared, no
 /// report may follow, and the receiver would keep a row for good.
 pub(super) fn rows_on(member: &Member, network: NetworkId) -> Option<v1::ReportContainers> {
-    let holding = member.table()?.holdings.get(&network)?.clone();
+    let holding = member.table().get()?.holdings.get(&network)?.clone();
     let is_reported = || holding.rows().all(|row| row.is_in(&member.replica()));
 
     (holding.stock.is_shared || is_reported()).then(|| all_rows(member, network, &holding))
@@ -123,7 +123,7 @@ pub(crate) async fn receive(member: &Member, rows: v1::ReportContainers) -> Resu
     }
 
     // A full disk must not keep the takeovers out of the view.
-    let learned = member.learn(&rows.takeovers).await;
+    let learned = member.table().learn(&rows.takeovers).await;
 
     // A sender whose disk went back in time can use an address that it has returned.
     {

@@ -23,7 +23,7 @@ use pontoon_store::{StoreSlot, rt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
-use super::sharing;
+use super::{HostTable, sharing};
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::monitors::hosts;
@@ -43,36 +43,36 @@ const REMOVAL_GRACE: Duration = Duration::from_secs(15);
 /// Answers of other nodes.
 type Answers = BTreeMap<NodeId, Vec<v1::Rival>>;
 
-impl Member {
+impl HostTable<'_> {
     /// Returns the roles of this host's containers.
-    pub(crate) fn roles(&self) -> Arc<Roles> {
-        self.containers.roles.current()
+    pub(crate) fn roles(self) -> Arc<Roles> {
+        self.member.containers.roles.current()
     }
 
     /// Returns the rivals that this node knows, for the answer to an inquiry.
-    pub(crate) fn rivals(&self) -> Vec<v1::Rival> {
-        self.roles().answer(&self.view(), self.node())
+    pub(crate) fn rivals(self) -> Vec<v1::Rival> {
+        self.roles().answer(&self.member.view(), self.member.node())
     }
 
     /// Changes the roles, and writes them to disk and into the rows. A full disk keeps no role from its row.
-    async fn change_roles(&self, change: impl FnOnce(&mut Roles)) -> Result<(), DaemonError> {
-        let file = &self.containers.roles;
+    async fn change_roles(self, change: impl FnOnce(&mut Roles)) -> Result<(), DaemonError> {
+        let file = &self.member.containers.roles;
         file.change(change);
         let saved = file.save().await;
 
-        if self.has_table() {
-            self.change_table(|_, _| ()).await?;
+        if self.exists() {
+            self.change(|_, _| ()).await?;
         }
         saved
     }
 
     /// Changes the roles with the answers of a round.
-    async fn conclude(&self, answers: Answers, change: impl FnOnce(&mut Roles, &Round<'_>)) -> Result<(), DaemonError> {
-        let outages = self.paths().outages();
+    async fn conclude(self, answers: Answers, change: impl FnOnce(&mut Roles, &Round<'_>)) -> Result<(), DaemonError> {
+        let outages = self.member.paths().outages();
         {
-            let state = self.view();
-            let round = Round::new(&state, self.node(), &outages, answers);
-            self.containers.roles.change(|roles| change(roles, &round));
+            let state = self.member.view();
+            let round = Round::new(&state, self.member.node(), &outages, answers);
+            self.member.containers.roles.change(|roles| change(roles, &round));
         }
         self.change_roles(|_| ()).await
     }
@@ -112,11 +112,11 @@ impl Periodic for RoleKeeper {
     const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
-        self.rivals = self.member.rivals();
+        self.rivals = self.member.table().rivals();
         self.end_removed();
         play_round(&self.member, &self.slot).await?;
 
-        let roles = self.member.roles();
+        let roles = self.member.table().roles();
         if roles.is_empty() {
             return Ok(PERIOD);
         }
@@ -124,7 +124,7 @@ impl Periodic for RoleKeeper {
     }
 
     async fn wake(&mut self) {
-        while self.member.rivals() == self.rivals {
+        while self.member.table().rivals() == self.rivals {
             changed(&mut self.changes).await;
         }
     }
@@ -134,7 +134,7 @@ impl RoleKeeper {
     /// Ends the roles of the containers that have been gone for [`REMOVAL_GRACE`].
     fn end_removed(&mut self) {
         let observed = self.observed.borrow().clone();
-        let missing = observed.map(|observed| self.member.roles().missing(&observed.seen));
+        let missing = observed.map(|observed| self.member.table().roles().missing(&observed.seen));
 
         let since = |name: &String| self.missing.get(name).copied().unwrap_or_else(Instant::now);
         self.missing = missing.into_iter().flatten().map(|name| (name.clone(), since(&name))).collect();
@@ -147,17 +147,17 @@ impl RoleKeeper {
 
 /// Follows the table, asks the other hosts if necessary, and decides.
 async fn play_round(member: &Member, slot: &StoreSlot) -> Result<(), DaemonError> {
-    let Some(table) = member.table() else { return Ok(()) };
+    let Some(table) = member.table().get() else { return Ok(()) };
 
     // The second write repeats the first, and reports a failure.
-    let _ = member.change_roles(|roles| roles.follow(&table)).await;
-    let asked = member.roles();
+    let _ = member.table().change_roles(|roles| roles.follow(&table)).await;
+    let asked = member.table().roles();
 
     if asked.has_new() {
         test_living_rivals(member, slot).await;
     }
     let answers = if asked.needs_answers() { ask(member, slot, &asked).await } else { Answers::new() };
-    member.conclude(answers, |roles, round| roles.decide(&asked, round)).await
+    member.table().conclude(answers, |roles, round| roles.decide(&asked, round)).await
 }
 
 /// Tests the hosts of rivals again whose daemon has failed. A host that shuts down looks alive for seconds after its
@@ -165,7 +165,8 @@ async fn play_round(member: &Member, slot: &StoreSlot) -> Result<(), DaemonError
 async fn test_living_rivals(member: &Member, slot: &StoreSlot) {
     let outages = member.paths().outages();
     let seems_alive = |node: &NodeId| outages.get(node).is_some_and(|outage| *outage != Outage::HostDown);
-    let nodes: BTreeSet<NodeId> = member.rivals().iter().map(|rival| NodeId(rival.node)).filter(seems_alive).collect();
+    let nodes: BTreeSet<NodeId> =
+        member.table().rivals().iter().map(|rival| NodeId(rival.node)).filter(seems_alive).collect();
 
     join_all(nodes.into_iter().take(MAX_TESTS).map(|node| hosts::is_silent(member, slot, node))).await;
 }
@@ -199,7 +200,7 @@ async fn call_absent_hosts(member: &Member, slot: &StoreSlot) {
     let mut calls = FuturesUnordered::new();
 
     loop {
-        let uninformed = member.roles().uninformed();
+        let uninformed = member.table().roles().uninformed();
         if uninformed.is_empty() {
             calls.clear();
             changed(&mut changes).await;
@@ -226,7 +227,7 @@ pub(crate) async fn decide_before_start(
     slot: &StoreSlot,
     endpoint: &Endpoint,
 ) -> Result<(), DaemonError> {
-    let table = member.table().unwrap_or_default();
+    let table = member.table().current();
     let row = table.holdings.get(&endpoint.network).and_then(|holding| holding.row(endpoint.id));
     if !row.and_then(|row| row.workload.as_ref()).is_some_and(|workload| workload.labels.contains_key(SINGLE_LABEL)) {
         return Ok(());
@@ -240,16 +241,16 @@ pub(crate) async fn decide_before_start(
 
 /// Gives the role of its rivals to a container of this host. Returns when the container serves, or after some rounds.
 pub(crate) async fn choose(member: &Member, slot: &StoreSlot, name: &str) -> Result<(), DaemonError> {
-    let answers = ask(member, slot, &member.roles()).await;
-    member.conclude(answers, |roles, round| roles.choose(name, round)).await?;
+    let answers = ask(member, slot, &member.table().roles()).await;
+    member.table().conclude(answers, |roles, round| roles.choose(name, round)).await?;
 
     let end = Instant::now() + 3 * ANSWER_TIMEOUT;
-    while !member.roles().serves(name) && Instant::now() < end {
+    while !member.table().roles().serves(name) && Instant::now() < end {
         sleep(SHORT_INTERVAL).await;
     }
 
     // The task may have changed the role, and not yet the rows.
-    member.change_roles(|_| ()).await?;
+    member.table().change_roles(|_| ()).await?;
     member.reconciler.pass_for([]).await?;
     Ok(())
 }

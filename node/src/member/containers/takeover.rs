@@ -13,32 +13,32 @@ use pontoon_store::model::level::TAKEOVERS;
 use pontoon_store::model::takeover::Takeover;
 use tracing::warn;
 
+use super::HostTable;
 use crate::error::DaemonError;
-use crate::member::Member;
 
 /// Maximum delay of the first start after a boot. Only a silent host takes so long.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes that are asked after a boot. A larger cluster has each takeover in its log.
 const MAX_ASKED: usize = 16;
 
-impl Member {
+impl HostTable<'_> {
     /// Records takeovers by this node. Returns when they are on disk.
-    pub(crate) async fn take_over(&self, takeovers: &[Takeover]) -> Result<(), DaemonError> {
-        self.change_table(|table, context| table.take_over(context, takeovers)).await
+    pub(crate) async fn take_over(self, takeovers: &[Takeover]) -> Result<(), DaemonError> {
+        self.change(|table, context| table.take_over(context, takeovers)).await
     }
 
     /// Records the takeovers that another node knows.
-    pub(super) async fn learn(&self, takeovers: &[Takeover]) -> Result<(), DaemonError> {
-        if takeovers.is_empty() || !self.has_table() {
+    pub(super) async fn learn(self, takeovers: &[Takeover]) -> Result<(), DaemonError> {
+        if takeovers.is_empty() || !self.exists() {
             return Ok(());
         }
-        self.change_table(|table, context| table.learn(context, takeovers)).await
+        self.change(|table, context| table.learn(context, takeovers)).await
     }
 
     /// Returns the takeovers that this node knows, with those that the log lacks.
-    pub(crate) fn known_takeovers(&self) -> Vec<v1::Takeover> {
-        let table = self.table().unwrap_or_default();
-        let replica = self.replica();
+    pub(crate) fn known_takeovers(self) -> Vec<v1::Takeover> {
+        let table = self.current();
+        let replica = self.member.replica();
 
         let pending = table.holdings.values().flat_map(|holding| holding.takeovers());
         let logged = replica.blocks.values().flat_map(|block| &block.takeovers);
@@ -47,7 +47,7 @@ impl Member {
 
     /// Asks the other hosts for their takeovers, once in the life of the daemon. After a boot, the engine starts its
     /// containers before the log or a taker has told this node anything.
-    pub(crate) async fn ask_for_takeovers(&self, slot: &StoreSlot) {
+    pub(crate) async fn ask_for_takeovers(self, slot: &StoreSlot) {
         let ask = async |node| {
             let Ok(answer) = slot.inquire(node, v1::InquireRequest::default(), ANSWER_TIMEOUT).await else { return };
             let takeovers: Vec<Takeover> = answer.takeovers.into_iter().filter_map(|one| one.try_into().ok()).collect();
@@ -58,33 +58,33 @@ impl Member {
         };
 
         let ask_all = || async { drop(join_all(self.possible_takers().into_iter().map(ask)).await) };
-        self.containers.has_asked.get_or_init(ask_all).await;
+        self.member.containers.has_asked.get_or_init(ask_all).await;
     }
 
     /// Returns the nodes that may know a takeover from this node. Empty if this node has no fixed address.
-    fn possible_takers(&self) -> Vec<NodeId> {
-        let dead = self.paths().dead_hosts();
-        let state = self.view();
-        let has_fixed = state.endpoints_of_node(self.node).any(|own| is_fixed(&state, own));
+    fn possible_takers(self) -> Vec<NodeId> {
+        let dead = self.member.paths().dead_hosts();
+        let state = self.member.view();
+        let has_fixed = state.endpoints_of_node(self.member.node).any(|own| is_fixed(&state, own));
         if !has_fixed || !state.has_level(TAKEOVERS) {
             return Vec::new();
         }
 
-        let others = state.nodes.keys().copied().filter(|node| *node != self.node && !dead.contains(node));
+        let others = state.nodes.keys().copied().filter(|node| *node != self.member.node && !dead.contains(node));
         others.take(MAX_ASKED).collect()
     }
 
     /// Logs the containers that a change of the table displaces, and records their events.
-    pub(super) fn note_displaced(&self, old: Option<&Table>, new: &Table) {
+    pub(super) fn note_displaced(self, old: Option<&Table>, new: &Table) {
         for (id, holding) in &new.holdings {
             let before = old.and_then(|old| old.holdings.get(id)).map_or(&[][..], |old| old.displaced());
 
             for container in holding.displaced().iter().filter(|container| !before.contains(container)) {
-                let state = self.view();
+                let state = self.member.view();
                 let Some(network) = state.networks.get(id) else { continue };
 
                 warn!(container = container.name, network = network.name, "a takeover has displaced a container");
-                self.events.add(of_displacement(&state, self.node, network, container));
+                self.member.events.add(of_displacement(&state, self.member.node, network, container));
             }
         }
     }

@@ -403,7 +403,7 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
     let of_engine = |endpoint: &Endpoint| endpoint.owner() == Owner::Engine;
     let stopped: Vec<Endpoint> = garbage(member, vanished).into_iter().filter(of_engine).collect();
     for endpoint in &stopped {
-        member.record_stop(endpoint).await?;
+        member.table().record_stop(endpoint).await?;
     }
 
     let mut endpoints = member.local_endpoints.abandoned(&member.view());

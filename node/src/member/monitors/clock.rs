@@ -70,7 +70,7 @@ impl Periodic for Comparisons {
         let period = if lags || clocks.ahead_ms.len() < self.nodes.len() { SILENT_PERIOD } else { PERIOD };
         let rewinds =
             lags && self.member.store().status().is_leader && may_rewind(&self.member.replica(), now, &clocks);
-        self.member.set_clocks(clocks);
+        *self.member.monitors.clocks.lock() = clocks;
 
         if rewinds {
             warn!(to = %now, "a clock was ahead: setting the time of the log back");
