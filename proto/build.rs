@@ -22,6 +22,7 @@ const ENUM_FIELDS: &[(&str, &str)] = &[
     ("pontoon.v1.SetVoting.voting", "Voting"),
     ("pontoon.v1.SetVotingRequest.voting", "Voting"),
     ("pontoon.v1.Endpoint.state", "EndpointState"),
+    ("pontoon.v1.Endpoint.owner", "EndpointOwner"),
     ("pontoon.v1.Service.health", "Health"),
     ("pontoon.v1.Lease.state", "LeaseState"),
     ("pontoon.v1.TaskStatus.state", "TaskState"),

@@ -240,6 +240,14 @@ impl From<KernelError> for DaemonError {
     }
 }
 
+/// Counts a write about an object that has ended already as a success.
+pub(crate) fn unless_over<T>(answer: Result<T, DaemonError>) -> Result<(), DaemonError> {
+    match answer {
+        Err(error) if !error.is_over() => Err(error),
+        _ => Ok(()),
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -36,6 +36,7 @@ short_names! {
     TokenRole "TOKEN_ROLE_",
     Role "ROLE_",
     EndpointState "ENDPOINT_STATE_",
+    EndpointOwner "ENDPOINT_OWNER_",
     LeaseState "LEASE_STATE_",
     BackendState "BACKEND_STATE_",
     PolicyMode "POLICY_MODE_",

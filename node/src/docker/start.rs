@@ -10,6 +10,7 @@ use pontoon_store::model::block::GrantAddress;
 use pontoon_store::model::command::{BLOCKS, Command, HoldAddress, Outcome, PlaceEndpoint};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Family};
+use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -159,7 +160,7 @@ impl Starting<'_> {
         let selected: Vec<Endpoint> = {
             let state = member.view();
             let own = state.reported_endpoints(self.network, member.node());
-            own.filter(|own| own.is_up() && is_selected(own)).cloned().collect()
+            own.filter(|own| own.owner() == Owner::Engine && own.is_up() && is_selected(own)).cloned().collect()
         };
         if selected.is_empty() {
             return Ok(());

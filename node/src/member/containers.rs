@@ -1,9 +1,10 @@
-//! The containers of this node's engine. [`pontoon_rules::containers::table`] decides; these modules have the disk
+//! The containers of this node. [`pontoon_rules::containers::table`] decides; these modules have the disk
 //! and the network.
 //!
 //! - `file`: the table on disk
 //! - `creation`: creates the table from the log
 //! - `plain`: starts and stops as writes of the log, until then
+//! - `attached`: the rows of `pontoon attach`, whose changes wait for the log
 //! - `past`: the addresses on removed networks
 //! - `view`: the replica with the rows that the log lacks
 //! - `reporter`: carries the table's changes into the log
@@ -17,6 +18,7 @@
 //! - `throttle`: limits the notices of commits
 
 pub(crate) mod announcer;
+mod attached;
 pub(crate) mod creation;
 mod file;
 pub(crate) mod introduction;
@@ -48,7 +50,7 @@ use pontoon_store::model::object::{Endpoint, EngineNetwork, NodeState};
 use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::workload::Workload;
 use pontoon_store::rt::{wall_clock, watch};
-use tokio::sync::{OnceCell, RwLock};
+use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
@@ -65,7 +67,7 @@ use crate::error::{DaemonError, ErrorKind};
 /// Maximum time for which the engine waits for a report. Usually [`sharing`] ends the wait sooner.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The containers of this node's engine. Survives a change of the node's role.
+/// The containers of this node. Survives a change of the node's role.
 #[derive(Debug)]
 pub(crate) struct Containers {
     node: NodeId,
@@ -171,7 +173,7 @@ pub(crate) struct HostTable<'a> {
     pub(super) member: &'a Member,
 }
 
-impl HostTable<'_> {
+impl<'a> HostTable<'a> {
     /// Returns the table's content, if the node has a table.
     pub(crate) fn get(self) -> Option<Arc<Table>> {
         self.member.containers.tables.lock().local.clone()
@@ -200,11 +202,9 @@ impl HostTable<'_> {
         network: NetworkId,
         event: Event,
     ) -> Result<Answer, DaemonError> {
-        let no_creation = self.member.containers.creation.read().await;
-        if !self.exists() {
+        if let Some(_no_creation) = self.missing().await {
             return PlainWrites { member: self.member, network, end }.handle(event).await;
         }
-        drop(no_creation);
 
         // The table of an old copy of the data folder can have addresses that this node has returned since.
         if matches!(event, Event::Requested(_)) && self.member.store.may_be_older() {
@@ -216,6 +216,16 @@ impl HostTable<'_> {
             table.step(context, network, event)
         };
         Ok(self.change(step).await??)
+    }
+
+    /// Returns a guard if the node has no table. The node creates none while the guard lives.
+    async fn missing(self) -> Option<RwLockReadGuard<'a, ()>> {
+        if self.exists() {
+            return None;
+        }
+
+        let no_creation = self.member.containers.creation.read().await;
+        (!self.exists()).then_some(no_creation)
     }
 
     /// Refuses the start of an endpoint that the engine has ended. The repetition of a running container's start can wait
@@ -288,22 +298,20 @@ impl HostTable<'_> {
     /// Waits until the log has an endpoint's row, so that a user's next command on another host finds the change. Returns
     /// at once while the log takes no reports.
     pub(crate) async fn wait_reported(self, endpoint: &Endpoint) {
-        let _ = timeout(REPORT_TIMEOUT, self.member.changes().wait_for(|_| !self.awaits_report(endpoint))).await;
+        let is_shared = || self.current().holdings.get(&endpoint.network).is_some_and(|own| own.stock.is_shared);
+        let is_over = |_: &LogIndex| is_shared() || self.is_reported(endpoint);
+
+        let _ = timeout(REPORT_TIMEOUT, self.member.changes().wait_for(is_over)).await;
     }
 
-    /// Returns whether the log lacks the latest change of an endpoint, and still takes reports.
-    fn awaits_report(self, endpoint: &Endpoint) -> bool {
-        let Some(holding) = self.get().and_then(|table| table.holdings.get(&endpoint.network).cloned()) else {
-            return false;
-        };
-        if holding.stock.is_shared {
-            return false;
-        }
+    /// Returns whether the log has the latest change of an endpoint's row.
+    fn is_reported(self, endpoint: &Endpoint) -> bool {
+        let Some(holding) = self.current().holdings.get(&endpoint.network).cloned() else { return true };
 
         let replica = self.member.replica();
         match holding.row(endpoint.id) {
-            Some(row) => !row.is_in(&replica),
-            None => replica.endpoints.contains_key(&endpoint.id),
+            Some(row) => row.is_in(&replica),
+            None => !replica.endpoints.contains_key(&endpoint.id),
         }
     }
 

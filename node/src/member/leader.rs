@@ -108,6 +108,15 @@ impl Member {
         DaemonError { hint, ..error.into() }
     }
 
+    /// Returns the error for a write of a background task that a request has awaited in vain.
+    pub(super) async fn late_write_error(&self) -> DaemonError {
+        let missing = match self.store.read_barrier(SILENT_DEADLINE).await {
+            Err(ReadError::NoQuorum { missing }) => missing,
+            _ => Vec::new(),
+        };
+        self.write_error(ProposeError::Unknown { missing })
+    }
+
     /// Converts the error of a read, with advice that names the hosts.
     pub(super) fn read_error(&self, error: ReadError) -> DaemonError {
         match &error {

@@ -31,6 +31,11 @@ impl Origin {
         Self { who: "docker".to_owned(), from: "this host's engine".to_owned() }
     }
 
+    /// Returns the author of the changes that the daemon makes by itself.
+    pub fn daemon() -> Self {
+        Self { who: "pontoond".to_owned(), from: "this host's table".to_owned() }
+    }
+
     /// Returns the author as the audit log stores it.
     pub fn sanitized(&self) -> Self {
         Self { who: sanitize(&self.who), from: sanitize(&self.from) }

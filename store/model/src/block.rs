@@ -10,12 +10,12 @@ use pontoon_proto::{ShellCommand, v1};
 use crate::apply::Changing;
 use crate::audit;
 use crate::codec::field::message;
-use crate::command::{Action, HoldAddress, Outcome, ReleaseAddress, RemoveNetwork};
+use crate::command::{Action, CreateEndpoint, HoldAddress, Outcome, ReleaseAddress, RemoveNetwork};
 use crate::id::{NetworkId, NodeId};
 use crate::index::Index;
 use crate::kind::{Interest, Kind};
-use crate::level::BLOCKS;
-use crate::object::{Labels, Network};
+use crate::level::{BLOCKS, OWNERS};
+use crate::object::{Endpoint, Labels, Network};
 use crate::rejection::{Reason, Rejection};
 use crate::state::{ObjectKey, State};
 use crate::takeover::Takeover;
@@ -38,9 +38,11 @@ pub struct Block {
     pub removed: Option<Network>,
     /// The latest takeover of each address that the node has taken, lost or reported.
     pub takeovers: Vec<Takeover>,
+    /// True while only `pontoon attach` has used the block, which then gets no addresses ahead.
+    pub without_engine: bool,
 }
 
-message!(Block = v1::Block, "block" { network, node, reports, addresses, recalled, removed, takeovers });
+message!(Block = v1::Block, "block" { network, node, reports, addresses, recalled, removed, takeovers, without_engine });
 
 impl Block {
     fn empty(network: NetworkId, node: NodeId) -> Self {
@@ -52,6 +54,7 @@ impl Block {
             recalled: BTreeSet::new(),
             removed: None,
             takeovers: Vec::new(),
+            without_engine: false,
         }
     }
 }
@@ -156,6 +159,37 @@ impl Action for GrantAddress {
         block.addresses.insert(address);
         change.put(block);
         Ok(Outcome::Done)
+    }
+}
+
+/// Arguments of [`crate::command::Command::GrantEndpoint`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GrantEndpoint {
+    /// The request of `pontoon attach`.
+    pub request: CreateEndpoint,
+}
+
+message!(GrantEndpoint = v1::GrantEndpoint, "grant_endpoint" { request });
+
+impl Action for GrantEndpoint {
+    fn feature_level(&self) -> u32 {
+        OWNERS
+    }
+
+    fn audit(&self, outcome: &Outcome) -> Option<String> {
+        self.request.audit(outcome)
+    }
+
+    /// Returns the endpoint for the node's table. The state gets the endpoint with the node's next report.
+    fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
+        let CreateEndpoint { network, node, .. } = self.request;
+        let endpoint = Endpoint { stored_owner: Some(self.request.owner()), ..change.new_endpoint(&self.request)? };
+
+        let known = change.state.blocks.get(&(network, node)).cloned();
+        let mut block = known.unwrap_or_else(|| Block { without_engine: true, ..Block::empty(network, node) });
+        block.addresses.extend(&endpoint.addresses);
+        change.put(block);
+        Ok(Outcome::Endpoint(endpoint))
     }
 }
 

@@ -17,7 +17,7 @@ pub use super::apply::network::{ConfigureNetwork, CreateNetwork, EngineRef, Want
 pub use super::apply::node::{AdmitNode, MoveNode, ReportNode};
 pub use super::apply::stopped::RebindEndpoint;
 pub use super::apply::token::CreateToken;
-use super::block::{GrantAddress, RecallAddress, RetireNetwork};
+use super::block::{GrantAddress, GrantEndpoint, RecallAddress, RetireNetwork};
 use super::codec::error::CodecError;
 use super::codec::field::{Field, decode, field};
 use super::hash::TokenHash;
@@ -188,6 +188,8 @@ commands! {
     ReportContainers(ReportContainers),
     /// Adds one address to a node's block.
     GrantAddress(GrantAddress),
+    /// Checks a request of `pontoon attach`, and adds its addresses to the node's block.
+    GrantEndpoint(GrantEndpoint),
     /// Asks a node to return an address of its block.
     RecallAddress(RecallAddress),
     /// Removes a network that silent nodes may still use.

@@ -148,6 +148,7 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
         ports: Vec::new(),
         service: HealthAndPorts::default(),
         former_addresses: Vec::new(),
+        stored_owner: None,
     }
 }
 

@@ -110,3 +110,6 @@ pub const CHECKSUM_PROBES: u32 = 19;
 
 /// Lowest feature level at which each leader takes warnings with codes.
 pub const WARNING_CODES: u32 = 19;
+
+/// Lowest feature level at which a row stores its owner, and at which the endpoints of `pontoon attach` are rows.
+pub const OWNERS: u32 = 19;

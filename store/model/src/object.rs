@@ -14,6 +14,7 @@ use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::level::OBSERVERS;
+use super::owner::Owner;
 use super::switch::Switch;
 use super::time::Timestamp;
 pub use crate::compat::{Route, Written};
@@ -408,8 +409,10 @@ pub struct Endpoint {
     pub created: Timestamp,
     /// Epoch of the current use. Commands carry the epoch, so that a late command cannot end a newer use.
     pub epoch: Epoch,
-    /// The engine's id of the endpoint. `None` for `pontoon attach`. If the endpoint has an engine id, the engine moves
-    /// the interface, assigns the addresses and provides egress.
+    /// Owner, as the node's table has stored it. `None` after a plain write, and for the rows of earlier releases. Readers
+    /// call [`Self::owner`].
+    pub stored_owner: Option<Owner>,
+    /// The engine's id of the endpoint. `None` without an engine.
     pub engine_id: Option<String>,
     /// Ports that the engine publishes for the container.
     pub ports: Vec<String>,

@@ -18,7 +18,8 @@ pub enum Owner {
 }
 
 impl Owner {
-    fn of(engine_id: Option<&String>, sandbox: Option<&Sandbox>) -> Self {
+    /// Returns the owner behind a plain write, or behind a row of an earlier release. Neither names its owner.
+    fn implied_by(engine_id: Option<&String>, sandbox: Option<&Sandbox>) -> Self {
         match engine_id {
             Some(_) => Self::Engine,
             None if sandbox.is_some_and(Sandbox::is_host) => Self::Host,
@@ -57,7 +58,13 @@ impl Sandbox {
 impl Endpoint {
     /// Returns the owner.
     pub fn owner(&self) -> Owner {
-        Owner::of(self.engine_id.as_ref(), self.sandbox())
+        self.stored_owner.unwrap_or_else(|| Owner::implied_by(self.engine_id.as_ref(), self.sandbox()))
+    }
+
+    /// Returns whether the endpoint belongs into its node's table. A new table takes all endpoints of the engine, but
+    /// those of `pontoon attach` from a plain write stay outside.
+    pub fn is_row(&self) -> bool {
+        self.stored_owner.is_some() || self.owner() == Owner::Engine
     }
 
     /// Returns whether the endpoint belongs to a host link.
@@ -69,6 +76,6 @@ impl Endpoint {
 impl CreateEndpoint {
     /// Returns the owner of the new endpoint.
     pub fn owner(&self) -> Owner {
-        Owner::of(self.engine_id.as_ref(), self.sandbox.as_ref())
+        Owner::implied_by(self.engine_id.as_ref(), self.sandbox.as_ref())
     }
 }

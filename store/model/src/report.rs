@@ -1,4 +1,4 @@
-//! Reports of containers. A node starts and stops the containers of its engine alone, and tells the log afterwards.
+//! Reports of containers. A node starts and stops the containers of its table alone, and tells the log afterwards.
 
 mod check;
 
@@ -16,7 +16,7 @@ use crate::codec::field::message;
 use crate::command::{Action, Outcome, highest};
 use crate::discovery::Listing;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::{BLOCKS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, TAKEOVERS};
+use crate::level::{BLOCKS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, OWNERS, TAKEOVERS};
 use crate::object::{Endpoint, EngineNetwork, Lease, LeaseState};
 use crate::owner::Owner;
 use crate::rejection::Rejection;
@@ -27,10 +27,10 @@ use crate::workload::Workload;
 /// Maximum size of the rows and the copy in a report with several of them, in bytes.
 const PART_BYTES: usize = MAX_COMMAND_BYTES / 2;
 
-/// A container of an engine on one network.
+/// A container on one network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Row {
-    /// Endpoint. The log sets its epoch and its creation time.
+    /// Endpoint. The log sets its epoch and its creation time, and passes on the egress interface of an ended endpoint.
     pub endpoint: Endpoint,
     /// Labels, if the container has any that count.
     pub workload: Option<Workload>,
@@ -48,7 +48,9 @@ impl Row {
 
     /// Returns the lowest feature level at which every member stores the whole row.
     fn feature_level(&self) -> u32 {
-        if !self.endpoint.former_addresses.is_empty() {
+        if self.endpoint.stored_owner.is_some() {
+            OWNERS
+        } else if !self.endpoint.former_addresses.is_empty() {
             FORMER_ADDRESSES
         } else if self.endpoint.ipv6_off {
             IPV6_SWITCHES
@@ -100,10 +102,12 @@ pub struct ReportContainers {
     pub host_listing: Option<Listing>,
     /// Takeovers that the log lacks, by any node. The log takes them only without other changes.
     pub takeovers: Vec<Takeover>,
+    /// Author of the removals, for the audit log. `None`: the node's engine.
+    pub origin: Option<Origin>,
 }
 
 message!(ReportContainers = v1::ReportContainers, "report_containers" {
-    network, node, base, rows, removed, copy, returned, host_listing, takeovers
+    network, node, base, rows, removed, copy, returned, host_listing, takeovers, origin
 });
 
 impl ReportContainers {
@@ -119,6 +123,7 @@ impl ReportContainers {
             returned: Vec::new(),
             host_listing: None,
             takeovers: Vec::new(),
+            origin: None,
         }
     }
 
@@ -166,6 +171,7 @@ impl Action for ReportContainers {
             (true, BLOCKS),
             (self.host_listing.is_some(), HOST_LISTINGS),
             (!self.takeovers.is_empty(), TAKEOVERS),
+            (self.origin.is_some(), OWNERS),
         ]);
         self.rows.iter().map(Row::feature_level).fold(level, u32::max)
     }
@@ -194,7 +200,8 @@ impl Action for ReportContainers {
 
         let audit_text = self.audit_text(&change.state);
         if !audit_text.is_empty() {
-            change.add_to_audit(self.node, Origin::engine(), audit_text);
+            let origin = self.origin.as_ref().map_or_else(Origin::engine, Origin::sanitized);
+            change.add_to_audit(self.node, origin, audit_text);
         }
 
         // The addresses of ended endpoints go back into the block, and the addresses of new endpoints leave it.
@@ -220,6 +227,7 @@ impl Action for ReportContainers {
         // The node takes a returned address that is still in its block for one that it has yet to return.
         let refill = change.state.refill(&network, self.node);
         block.addresses.extend(refill.into_iter().filter(|address| !self.returned.contains(address)));
+        block.without_engine &= !change.state.engine_networks.contains_key(&(self.network, self.node));
         block.reports += 1;
         change.put(block);
         Ok(Outcome::Done)
@@ -232,12 +240,12 @@ impl State {
         self.blocks.get(&(network, node)).map_or(0, |block| block.reports)
     }
 
-    /// Returns the endpoints of a node's engine on a network.
+    /// Returns the endpoints of a node's table on a network.
     pub fn reported_endpoints(&self, network: NetworkId, node: NodeId) -> impl Iterator<Item = &Endpoint> {
         self.endpoints_of_node(node).filter(move |endpoint| endpoint.is_reported_by(network, node))
     }
 
-    /// Returns whether an address is in a node's block, or belongs to a container of the node's engine.
+    /// Returns whether an address is in a node's block, or belongs to a container of the node's table.
     pub fn may_use(&self, network: NetworkId, node: NodeId, address: IpAddr) -> bool {
         self.blocks.get(&(network, node)).is_some_and(|block| block.addresses.contains(&address))
             || self.endpoint_with_address(network, address).is_some_and(|holder| holder.is_reported_by(network, node))
@@ -247,7 +255,7 @@ impl State {
 impl Endpoint {
     /// Returns whether this endpoint belongs into a node's reports on a network.
     pub fn is_reported_by(&self, network: NetworkId, node: NodeId) -> bool {
-        self.network == network && self.node == node && self.owner() == Owner::Engine
+        self.network == network && self.node == node && self.is_row()
     }
 }
 
@@ -299,11 +307,15 @@ impl Changing<'_> {
     }
 
     /// Writes the endpoint of a row with its leases, its workload and its listing. A new engine id starts a new epoch.
+    /// An endpoint of `pontoon attach` has its epoch from the grant.
     fn put_row(&mut self, row: &Row) {
         let known = self.state.endpoints.get(&row.endpoint.id);
         let same_start = known.filter(|known| known.engine_id == row.endpoint.engine_id);
+        let is_granted = row.endpoint.owner() == Owner::Attach;
+        let new_epoch = if is_granted { row.endpoint.epoch } else { Epoch::at(self.entry_index) };
         let endpoint = Endpoint {
-            epoch: same_start.map_or(Epoch::at(self.entry_index), |known| known.epoch),
+            epoch: same_start.map_or(new_epoch, |known| known.epoch),
+            egress: known.unwrap_or(&row.endpoint).egress.clone(),
             created: known.map_or(self.now, |known| known.created),
             ..row.endpoint.clone()
         };

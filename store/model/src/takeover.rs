@@ -183,7 +183,10 @@ impl Changing<'_> {
 
         let by_address = self.state.endpoint_with_address(network, address);
         let by_mac = mac.and_then(|mac| self.state.endpoint_with_mac(network, mac));
-        let holders = by_address.into_iter().chain(by_mac).filter(|holder| holder.is_reported_by(network, from));
+        let holders = by_address
+            .into_iter()
+            .chain(by_mac)
+            .filter(|holder| holder.node == from && holder.owner() == Owner::Engine);
         let holders: Vec<_> = holders.map(|holder| holder.id).collect();
         let freed = self.end_all(holders);
 

@@ -1,6 +1,5 @@
-//! The table of a node: the containers of its engine, and the addresses that it may give to them
-//! (docs/decisions/ownership.md). [`Table::step`] makes every change. The caller writes the table to disk before it acts
-//! on the answer.
+//! The table of a node: its containers, and the addresses that it may give to them (docs/decisions/ownership.md).
+//! [`Table::step`] takes the events of the engine. The caller writes the table to disk before it acts on the answer.
 //!
 //! ```text
 //!                Requested           Started            Placed
@@ -14,6 +13,7 @@
 //! - `stock`: unused addresses, and their timers
 //! - `request`: the address for a starting container
 //! - `rows`: the life of a container
+//! - `attached`: the rows of `pontoon attach`
 //! - `former`: addresses that go on leading to their container
 //! - `past`: addresses on removed networks
 //! - `follow`: changes from the log
@@ -21,6 +21,7 @@
 //! - `report`: changes for the log
 //! - `takeovers`: addresses that move from a dead host, before the log knows it
 
+mod attached;
 mod follow;
 mod former;
 mod ipv6;
@@ -37,6 +38,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use pontoon_model::admin::Origin;
 use pontoon_model::command::PlaceEndpoint;
 use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
@@ -76,6 +78,8 @@ pub struct Holding {
     host_listing: Option<Arc<Listing>>,
     /// Addresses that the engine has got for starting containers. Not on disk: a start repeats a lost request.
     offers: BTreeMap<IpAddr, Offer>,
+    /// Users who have detached endpoints that the log still has. Not on disk: after a restart, the daemon is the author.
+    detached_by: BTreeMap<EndpointId, Origin>,
     /// Takeovers that the log may lack, by any node.
     takeovers: Vec<Takeover>,
 }
@@ -168,16 +172,25 @@ impl Table {
             _ => {}
         }
 
+        self.change(context, network, |step| step.handle(event))
+    }
+
+    /// Changes the holding of a network that has followed the replica. A refused change has no effect.
+    fn change<R>(
+        &mut self,
+        context: Context<'_>,
+        network: NetworkId,
+        change: impl FnOnce(&mut Step<'_>) -> Result<R, Rejection>,
+    ) -> Result<R, Rejection> {
         let Some((stored, network)) = self.holdings.get_mut(&network).zip(context.replica.networks.get(&network))
         else {
             let message = format!("there is no network {network}");
             return Err(Rejection::new(Reason::NetworkNotFound, message, "see `pontoon network ls`"));
         };
 
-        // The event changes a clone, so that a refused event has no effect.
         let mut holding = Holding::clone(stored);
         let mut step = Step { holding: &mut holding, network, context };
-        let answer = step.handle(event)?;
+        let answer = change(&mut step)?;
         step.update_former_addresses();
 
         *stored = Arc::new(holding);

@@ -12,14 +12,13 @@ use pontoon_store::model::command::{BLOCKS, Command, RebindEndpoint};
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
-use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::report::ReportContainers;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::watch;
 use tracing::{error, info};
 
-use crate::error::DaemonError;
+use crate::error::{DaemonError, unless_over};
 use crate::member::{Member, journal};
 use crate::periodic::{Periodic, changed};
 
@@ -116,8 +115,8 @@ async fn create(member: &Member) -> Result<(), DaemonError> {
 
 fn networks_with_containers(member: &Member) -> BTreeSet<NetworkId> {
     let replica = member.replica();
-    let of_engine = replica.endpoints_of_node(member.node()).filter(|endpoint| endpoint.owner() == Owner::Engine);
-    of_engine.map(|endpoint| endpoint.network).collect()
+    let rows = replica.endpoints_of_node(member.node()).filter(|endpoint| endpoint.is_row());
+    rows.map(|endpoint| endpoint.network).collect()
 }
 
 /// Returns the endpoint of a reuse, unless the replica has the reuse.
@@ -147,8 +146,7 @@ async fn report_reuses(member: &Member) -> Result<(), DaemonError> {
                 error!(name = known.name, %error, "a running container has lost its network: restart the container");
                 containers.forget_reuse(id);
             }
-            Err(error) if !error.is_over() => return Err(error),
-            _ => {}
+            answer => unless_over(answer)?,
         }
     }
     Ok(())

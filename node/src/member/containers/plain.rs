@@ -12,7 +12,7 @@ use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::Endpoint;
 use tokio::time::Instant;
 
-use crate::error::DaemonError;
+use crate::error::{DaemonError, unless_over};
 use crate::member::{Member, attach};
 
 /// Maximum time for which a stop waits for the log. A user of the engine is waiting.
@@ -166,14 +166,6 @@ impl PlainWrites<'_> {
 
     async fn write(&self, command: Command) -> Result<Outcome, DaemonError> {
         self.member.propose_until(self.end, command, None).await
-    }
-}
-
-/// Counts the end of an object that has ended already as a success.
-fn unless_over(answer: Result<Outcome, DaemonError>) -> Result<(), DaemonError> {
-    match answer {
-        Err(error) if !error.is_over() => Err(error),
-        _ => Ok(()),
     }
 }
 

@@ -1,5 +1,5 @@
-//! Attaches network namespaces of this host: the cluster grants a lease, the reconcile loop makes the interfaces. If
-//! either step fails, both are undone.
+//! Attaches network namespaces of this host: the table gets a pending row, the reconcile loop makes the interfaces, and
+//! the row becomes active. If a step fails, the endpoint ends.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -14,19 +14,18 @@ use pontoon_rules::dataplane::egress::host_of;
 use pontoon_rules::features::policy::check_enforceable;
 use pontoon_rules::features::preflight::check_port;
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::{Command, CreateEndpoint, Outcome};
+use pontoon_store::model::command::{Command, CreateEndpoint};
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
 use pontoon_store::model::object::{Endpoint, EndpointState, Labels, Sandbox};
 use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
-use pontoon_store::model::workload::Workload;
 use pontoon_store::rt::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
 use super::local::Attaching;
-use crate::error::{DaemonError, ErrorKind};
+use crate::error::{DaemonError, ErrorKind, unless_over};
 use crate::kernel;
 use crate::member::{Member, WRITE_DEADLINE, objects};
 use crate::periodic::{PERIOD, Periodic, changed};
@@ -86,35 +85,36 @@ pub(crate) async fn attach_with_labels(
     let sandbox = kernel::sandbox(&wanted.netns).map_err(|error| netns_error(&wanted.netns, &error))?;
 
     // The guard lasts to the end of the attach. Without the guard, the collector would end the pending endpoint.
-    let create = |deadline| create_endpoint(deadline, member, &wanted, &sandbox, origin);
+    let create = |deadline| create_endpoint(deadline, member, &wanted, &labels, &sandbox, origin);
     let (endpoint, _guard) = member.write_named(&wanted.network, create).await?;
 
-    match activate(member, &endpoint, labels, origin).await {
+    match activate(member, &endpoint).await {
         Ok(endpoint) => {
             kernel::enable_mtu_probing(&sandbox);
             Ok(response(&member.replica(), &endpoint))
         }
         Err(error) => {
-            undo(member, &endpoint, &error, origin).await;
+            undo(member, &[(endpoint.id, endpoint.epoch)], &error, origin).await;
             Err(error)
         }
     }
 }
 
-/// Asks the cluster for a pending endpoint. Also returns the guard that keeps other requests from the namespace.
+/// Creates a pending endpoint. Also returns the guard that keeps other requests from the namespace.
 async fn create_endpoint<'a>(
     deadline: Instant,
     member: &'a Member,
     wanted: &Attachment,
+    labels: &Labels,
     sandbox: &Sandbox,
     origin: Option<&Origin>,
 ) -> Result<(Endpoint, Attaching<'a>), DaemonError> {
     let network = objects::find_network(&member.replica(), &wanted.network)?.id;
-    let guard = member.local_endpoints.begin_attaching(network, sandbox)?;
+    let guard = member.local_endpoints.begin_attaching(network, sandbox).await?;
     end_unfinished(member, network, sandbox, origin).await?;
     check_port(&member.view(), network, member.node())?;
 
-    let command = Command::CreateEndpoint(CreateEndpoint {
+    let request = CreateEndpoint {
         network,
         node: member.node(),
         name: wanted.name.clone(),
@@ -125,20 +125,24 @@ async fn create_endpoint<'a>(
         sandbox: Some(sandbox.clone()),
         ifname: wanted.ifname.clone(),
         engine_id: None,
-    });
-    let propose = || member.propose_with_addresses(deadline, (network, &wanted.addresses), command.clone(), origin);
-    let mut created = propose().await;
+    };
+    let create = || member.table().attach(deadline, &request, labels, origin);
+    let mut created = create().await;
 
     // Shortly after a start, the local state can be outdated. The first `end_unfinished` may then have missed the
     // unfinished endpoint that causes the conflict.
     let is_conflict = matches!(&created, Err(error) if error.is(Reason::AlreadyAttached));
     if is_conflict && end_unfinished(member, network, sandbox, origin).await? {
-        created = propose().await;
+        created = create().await;
     }
-    Ok((expect_endpoint(created?)?, guard))
+
+    if let Err(error) = &created {
+        undo(member, &unfinished(member, network, sandbox), error, origin).await;
+    }
+    Ok((created?, guard))
 }
 
-/// Ends unfinished endpoints of a namespace in a network. Returns whether there were any.
+/// Ends the unfinished endpoints of a namespace. Returns whether there were any.
 async fn end_unfinished(
     member: &Member,
     network: NetworkId,
@@ -146,44 +150,39 @@ async fn end_unfinished(
     origin: Option<&Origin>,
 ) -> Result<bool, DaemonError> {
     let unfinished = unfinished(member, network, sandbox);
-    if unfinished.is_empty() {
-        return Ok(false);
-    }
-
     end(member, &unfinished, origin).await?;
-    Ok(true)
+    Ok(!unfinished.is_empty())
 }
 
 /// Returns the endpoints that earlier attaches or detaches of a namespace have left unfinished. The caller holds the
-/// namespace, so no other request works on these endpoints. Unfinished endpoints must not count as "already attached".
+/// namespace, so no other request works on these endpoints. Unfinished endpoints must not count as "already attached",
+/// and must not keep the name of an interface, or the way out.
 fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(EndpointId, Epoch)> {
-    let state = member.replica();
+    // An outdated replica can show a finished endpoint as pending, unless the endpoint is a row.
+    let is_concerned = |own: &&Endpoint| own.owner() == Owner::Attach && (own.is_row() || own.network == network);
+    let attached = |state: &State| -> BTreeMap<EndpointId, Endpoint> {
+        let own = state.endpoints_of_sandbox(member.node(), &sandbox.key).filter(is_concerned);
+        own.map(|own| (own.id, own.clone())).collect()
+    };
     let ending = member.local_endpoints.ending();
+    let present = attached(&member.view());
 
-    state
-        .endpoints_of_sandbox(member.node(), &sandbox.key)
-        .filter(|endpoint| endpoint.network == network)
-        .filter(|endpoint| endpoint.state == EndpointState::Pending || ending.contains_key(&endpoint.id))
-        .map(|endpoint| (endpoint.id, endpoint.epoch))
-        .collect()
+    // Only the replica has a row whose removal is unreported.
+    let mut known = attached(&member.replica());
+    known.extend(present.clone());
+
+    let is_finished = |id: &EndpointId| {
+        present.get(id).is_some_and(|own| own.state != EndpointState::Pending) && !ending.contains_key(id)
+    };
+    known.values().filter(|own| !is_finished(&own.id)).map(|own| (own.id, own.epoch)).collect()
 }
 
-/// Reports the labels of a pending endpoint, makes its interfaces, and then records the endpoint as active.
-async fn activate(
-    member: &Member,
-    endpoint: &Endpoint,
-    labels: Labels,
-    origin: Option<&Origin>,
-) -> Result<Endpoint, DaemonError> {
-    if !labels.is_empty() {
-        member.propose(Command::ReportWorkload(Workload::of(endpoint, labels, false)), origin).await?;
-    }
-
+/// Makes the interfaces of a pending endpoint, and then records the endpoint as active.
+async fn activate(member: &Member, endpoint: &Endpoint) -> Result<Endpoint, DaemonError> {
     let report = member.reconciler.pass_for([endpoint.id]).await?;
     made(member, endpoint, &report)?;
 
-    let command = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
-    expect_endpoint(member.propose(command, origin).await?)
+    member.table().activate(endpoint).await
 }
 
 /// Returns an error if the pass could not make the interfaces of an endpoint.
@@ -209,22 +208,14 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
     Err(DaemonError::new(ErrorKind::Kernel, message, hint))
 }
 
-/// Ends the endpoint of a failed attach. If this fails, the collector ends the endpoint later.
-async fn undo(member: &Member, endpoint: &Endpoint, failure: &DaemonError, origin: Option<&Origin>) {
-    let endpoints = [(endpoint.id, endpoint.epoch)];
+/// Ends the endpoints of a failed attach. If this fails, the collector ends them later.
+async fn undo(member: &Member, endpoints: &[(EndpointId, Epoch)], failure: &DaemonError, origin: Option<&Origin>) {
     // If the cluster has just failed to answer, another write would only delay the error.
-    let undone = if failure.is_unanswered() {
-        end_later(member, &endpoints).await
-    } else {
-        end(member, &endpoints, origin).await
-    };
+    let undone =
+        if failure.is_unanswered() { end_later(member, endpoints).await } else { end(member, endpoints, origin).await };
 
     if let Err(error) = undone {
-        warn!(
-            endpoint = %endpoint.id,
-            %error,
-            "cannot remove the incomplete endpoint of a failed attach now: trying again later"
-        );
+        warn!(?endpoints, %error, "cannot remove the incomplete endpoint of a failed attach now: trying again later");
     }
 }
 
@@ -237,6 +228,8 @@ pub async fn detach(
     // An outdated state could lack some of the endpoints to detach.
     member.refresh().await?;
     let selected = select(member, &selection)?;
+    let sandboxes: Vec<&Sandbox> = selected.iter().filter_map(Endpoint::sandbox).collect();
+    let _turns = member.local_endpoints.take_turns(sandboxes).await;
 
     let views = {
         let state = member.replica();
@@ -321,6 +314,10 @@ pub(crate) async fn end_until(
     endpoints: &[(EndpointId, Epoch)],
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
+    if endpoints.is_empty() {
+        return Ok(());
+    }
+
     let _guard = member.local_endpoints.begin_ending(endpoints);
     let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
 
@@ -342,13 +339,16 @@ pub(crate) async fn end_until(
 
 /// Removes the interfaces of endpoints now. The collector releases the leases later.
 pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
+    if endpoints.is_empty() {
+        return Ok(());
+    }
+
     let _guard = member.local_endpoints.begin_ending(endpoints);
     member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
     Ok(())
 }
 
-/// Ends an endpoint. An engine's endpoint with a known container is stopped, and keeps its leases. Any other
-/// endpoint is removed. Succeeds if the endpoint has already ended.
+/// Ends an endpoint without an interface. Succeeds if the endpoint has already ended.
 async fn release(
     deadline: Instant,
     member: &Member,
@@ -356,19 +356,22 @@ async fn release(
     epoch: Epoch,
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let is_of_known_container = |known: &Endpoint| known.owner() == Owner::Engine && known.container_id.is_some();
-    let has_container = member.replica().endpoints.get(&endpoint).is_some_and(is_of_known_container);
-    let command = if has_container {
-        Command::StopEndpoint { endpoint, epoch }
-    } else {
-        Command::RemoveEndpoint { endpoint, epoch }
-    };
+    // The view lacks a row whose removal is unreported, and the replica lacks a row whose creation is.
+    let in_view = member.view().endpoints.get(&endpoint).cloned();
+    let known = in_view.or_else(|| member.replica().endpoints.get(&endpoint).cloned());
 
-    if let Err(error) = member.propose_until(deadline, command, origin).await
-        && !error.is_over()
-    {
-        return Err(error);
+    match known {
+        Some(row) if row.owner() == Owner::Attach && row.is_row() && member.table().exists() => {
+            member.table().detach(&row, origin).await?;
+            member.table().reported(deadline, &row).await?;
+        }
+        // An engine's endpoint with a known container keeps its leases.
+        Some(known) if known.owner() == Owner::Engine && known.container_id.is_some() => {
+            unless_over(member.propose_until(deadline, Command::StopEndpoint { endpoint, epoch }, origin).await)?;
+        }
+        _ => unless_over(member.propose_until(deadline, Command::RemoveEndpoint { endpoint, epoch }, origin).await)?,
     }
+
     member.local_endpoints.finish_ending(endpoint, &member.view());
     Ok(())
 }
@@ -458,13 +461,6 @@ fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endp
         }
     }
     garbage
-}
-
-fn expect_endpoint(outcome: Outcome) -> Result<Endpoint, DaemonError> {
-    match outcome {
-        Outcome::Endpoint(endpoint) => Ok(endpoint),
-        other => Err(DaemonError::unexpected(&other)),
-    }
 }
 
 pub(crate) fn response(state: &State, endpoint: &Endpoint) -> v1::AttachResponse {

@@ -1,13 +1,14 @@
 //! Facts about this node's endpoints that the cluster's state does not have yet.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::state::State;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, OwnedMutexGuard};
 use tokio::time::Instant;
 
 use super::refused::RefusedNetworks;
@@ -38,6 +39,9 @@ struct Facts {
     /// Networks and namespaces of the running attach requests. A pending endpoint of this node without an entry here is
     /// unfinished: the daemon was killed, or the answer to a write was lost.
     attaching: BTreeSet<(NetworkId, String)>,
+    /// Locks of the namespaces on which requests work. The log chooses the interface names and the way out of a new
+    /// endpoint, and so must know all other changes of its namespace.
+    turns: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
     /// Endpoints to end, from detaches and failed attaches. The reconcile loop removes their interfaces. An entry stays
     /// until the cluster has confirmed the end.
     ending: BTreeMap<EndpointId, Ending>,
@@ -74,19 +78,50 @@ struct Ending {
 }
 
 impl LocalEndpoints {
-    /// Begins to attach a namespace to a network.
+    /// Begins to attach a namespace to a network, after the other requests for the namespace.
     ///
     /// # Errors
     ///
-    /// Another request is attaching the same namespace.
-    pub(crate) fn begin_attaching(&self, network: NetworkId, sandbox: &Sandbox) -> Result<Attaching<'_>, DaemonError> {
+    /// Another request is attaching the namespace to the same network.
+    pub(crate) async fn begin_attaching(
+        &self,
+        network: NetworkId,
+        sandbox: &Sandbox,
+    ) -> Result<Attaching<'_>, DaemonError> {
         let key = (network, sandbox.key.clone());
         if !self.facts.lock().attaching.insert(key.clone()) {
             let message = format!("another request is attaching {} to this network", sandbox.netns);
             let hint = "wait for the end of the other request";
             return Err(DaemonError::new(ErrorKind::AttachInProgress, message, hint));
         }
-        Ok(Attaching { local: self, key })
+
+        let mut attaching = Attaching { local: self, key, turn: Vec::new() };
+        attaching.turn = self.take_turns([sandbox]).await;
+        Ok(attaching)
+    }
+
+    /// Waits until no other request works on these namespaces. Other requests then wait for the guards.
+    pub(crate) async fn take_turns<'a>(
+        &self,
+        sandboxes: impl IntoIterator<Item = &'a Sandbox>,
+    ) -> Vec<OwnedMutexGuard<()>> {
+        // The fixed order prevents a deadlock.
+        let keys: BTreeSet<&String> = sandboxes.into_iter().map(|sandbox| &sandbox.key).collect();
+
+        let mut guards = Vec::new();
+        for key in keys {
+            guards.push(self.turn_of(key).lock_owned().await);
+        }
+        guards
+    }
+
+    fn turn_of(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+        let turns = &mut self.facts.lock().turns;
+        turns.retain(|_, turn| turn.strong_count() > 0);
+
+        let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(key.to_owned(), Arc::downgrade(&turn));
+        turn
     }
 
     /// Returns whether a request is attaching the endpoint's namespace, or the endpoint has not ended completely.
@@ -221,6 +256,7 @@ impl LocalEndpoints {
 pub(crate) struct Attaching<'a> {
     local: &'a LocalEndpoints,
     key: (NetworkId, String),
+    turn: Vec<OwnedMutexGuard<()>>,
 }
 
 impl Drop for Attaching<'_> {

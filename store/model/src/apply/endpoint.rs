@@ -172,6 +172,7 @@ impl Changing<'_> {
             egress,
             created: self.now,
             epoch: Epoch::at(self.entry_index),
+            stored_owner: None,
             engine_id: wanted.engine_id.clone(),
             ipv6_off: false,
             ports: Vec::new(),

@@ -1,5 +1,6 @@
 //! Interfaces of a new endpoint: MAC, names and egress.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use super::Changing;
@@ -8,6 +9,7 @@ use crate::id::{Mac, NetworkId, NodeId};
 use crate::object::{EgressInterface, Endpoint, Network, Node, Placement, Sandbox};
 use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
+use crate::state::State;
 use crate::{alloc, name};
 
 impl Changing<'_> {
@@ -117,13 +119,7 @@ impl Changing<'_> {
         used.push(ifname);
         let after = alloc::ethernet_number(ifname).map_or(0, |number| number + 1);
         let host = self.state.index.free_egress_host(node.id);
-        if host > last_egress_host(node) {
-            return Err(Rejection::new(
-                Reason::EgressFull,
-                format!("the gateway bridge of node {} has no free address for container {container}", node.name),
-                "detach a container, use an internal network, or give the node a larger egress subnet",
-            ));
-        }
+        check_egress_host(container, node, host)?;
         Ok(Some(EgressInterface { ifname: alloc::free_ethernet_name(after, &used), host }))
     }
 
@@ -133,6 +129,40 @@ impl Changing<'_> {
         let mut others = self.state.endpoints_of_sandbox(ended.node, &ended.sandbox()?.key);
         others.find(|other| other.id != ended.id && !other.owner().gives_egress() && !internal(other.network)).cloned()
     }
+}
+
+impl State {
+    /// Returns the host numbers that the endpoints of a node have on its gateway bridge.
+    pub(crate) fn egress_hosts(&self, node: NodeId) -> impl Iterator<Item = u32> {
+        self.endpoints_of_node(node).filter_map(|endpoint| Some(endpoint.egress.as_ref()?.host))
+    }
+
+    /// Returns the first host number on the gateway bridge from `wanted` on, which neither this state nor `used` has.
+    ///
+    /// # Errors
+    ///
+    /// The gateway bridge is full.
+    pub fn next_egress_host(&self, endpoint: &Endpoint, wanted: u32, used: &BTreeSet<u32>) -> Result<u32, Rejection> {
+        let known: BTreeSet<u32> = self.egress_hosts(endpoint.node).collect();
+        let is_free = |host: &u32| !known.contains(host) && !used.contains(host);
+        let host = (wanted..u32::MAX).find(is_free).unwrap_or(u32::MAX);
+
+        check_egress_host(&endpoint.name, Changing::trial(self).node(endpoint.node)?, host)?;
+        Ok(host)
+    }
+}
+
+/// Checks that the gateway bridge of a node has an address with this host number.
+fn check_egress_host(container: &str, node: &Node, host: u32) -> Result<(), Rejection> {
+    if host <= last_egress_host(node) {
+        return Ok(());
+    }
+
+    Err(Rejection::new(
+        Reason::EgressFull,
+        format!("the gateway bridge of node {} has no free address for container {container}", node.name),
+        "detach a container, use an internal network, or give the node a larger egress subnet",
+    ))
 }
 
 /// Returns the highest host number that fits in every egress subnet of the node, at most 65534. Before the node's first

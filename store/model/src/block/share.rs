@@ -3,6 +3,7 @@
 use std::iter::successors;
 use std::net::IpAddr;
 
+use super::Block;
 use crate::id::{NetworkId, NodeId};
 use crate::level::FORMER_ADDRESSES;
 use crate::object::{Family, LeaseState, Network, Subnet};
@@ -45,7 +46,8 @@ struct Stripes {
 impl State {
     /// Returns the addresses that the next report adds to a node's block.
     pub fn refill(&self, network: &Network, node: NodeId) -> Vec<IpAddr> {
-        let is_first = self.report_count(network.id, node) == 0;
+        let block = self.blocks.get(&(network.id, node));
+        let is_first = block.is_none_or(|block| block.reports == 0 || block.without_engine);
         let mut added = Vec::new();
 
         for subnet in &network.subnets {
@@ -103,7 +105,8 @@ impl State {
         if self.is_small() {
             // The block outlasts a `docker compose down`, which removes the network from the engine.
             let key = (network, node);
-            let gets_share = self.engine_networks.contains_key(&key) || self.blocks.contains_key(&key);
+            let gets_share = self.engine_networks.contains_key(&key)
+                || self.blocks.get(&key).is_some_and(|block| !block.without_engine);
             return gets_share.then(|| self.hosts().count());
         }
 
@@ -116,9 +119,9 @@ impl State {
 
     /// Returns the networks on which a node has addresses, or gets addresses as soon as there is room.
     pub(crate) fn shared_networks(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
-        let has_addresses =
-            move |network| self.blocks.get(&(network, node)).is_some_and(|block| !block.addresses.is_empty());
-        self.index.blocks_of_node(node).filter(move |network| has_addresses(*network) || self.is_small())
+        let is_shared = |block: &Block| !block.addresses.is_empty() || (self.is_small() && !block.without_engine);
+        let networks = self.index.blocks_of_node(node);
+        networks.filter(move |network| self.blocks.get(&(*network, node)).is_some_and(is_shared))
     }
 
     /// Returns whether the cluster has so few hosts that each gets a block before its first container.

@@ -161,7 +161,7 @@ macro_rules! zero_is_none {
 }
 
 unchanged!(String, bool, u32, u64, i64, Labels);
-zero_is_none!(String, u32, u64, Vec<u8>);
+zero_is_none!(String, i32, u32, u64, Vec<u8>);
 as_text! {
     ClusterId: "32 hexadecimal digits",
     IpAddr: "an IP address",

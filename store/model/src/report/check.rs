@@ -9,6 +9,7 @@ use crate::apply::engine::{check_engine_id, check_named, check_ports};
 use crate::discovery::{Listing, MAX_HOST_LISTING_BYTES};
 use crate::name;
 use crate::object::{Endpoint, EngineNetwork, Subnet};
+use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
 use crate::workload::Workload;
@@ -24,11 +25,16 @@ impl State {
         let name = &endpoint.name;
 
         Changing::trial(self).check_texts(name, endpoint.container_id.as_deref(), &endpoint.aliases)?;
-        check_engine_id("endpoint", endpoint.engine_id.as_deref().unwrap_or_default())?;
+        if endpoint.owner() == Owner::Engine {
+            check_engine_id("endpoint", endpoint.engine_id.as_deref().unwrap_or_default())?;
+        }
         check_ports(name, &endpoint.ports, &endpoint.service)?;
         if let Some(placement) = &endpoint.placement {
             check_sandbox(name, &placement.sandbox)?;
             name::check_ifname(&placement.ifname)?;
+        }
+        if let Some(egress) = &endpoint.egress {
+            name::check_ifname(&egress.ifname)?;
         }
         if let Some(listing) = &row.listing {
             listing.check(name)?;
@@ -70,10 +76,10 @@ impl State {
     ///
     /// # Errors
     ///
-    /// An address, the MAC, the name or an id is not the node's to give.
+    /// An address, the MAC, the name, an id or the place on the gateway bridge is not the node's to give.
     pub fn check_rights(&self, endpoint: &Endpoint) -> Result<(), Rejection> {
         let Endpoint { network, node, .. } = *endpoint;
-        let is_foreign = |other: &Endpoint| !other.is_reported_by(network, node);
+        let is_foreign = |other: &Endpoint| !other.is_reported_by(network, node) || other.owner() != endpoint.owner();
 
         if let Some(address) = endpoint.addresses.iter().find(|address| !self.may_use(network, node, **address)) {
             let message = format!("its host no longer has the address {address}");
@@ -88,6 +94,14 @@ impl State {
         if has_foreign_id || changes_addresses {
             let message = format!("another endpoint has an id of endpoint {}", endpoint.id);
             return Err(Rejection::new(Reason::AlreadyAttached, message, "restart the container"));
+        }
+
+        if by_id.is_none()
+            && let Some(egress) = &endpoint.egress
+            && self.egress_hosts(node).any(|host| host == egress.host)
+        {
+            let message = format!("another container has the address of {} on the gateway bridge", endpoint.name);
+            return Err(Rejection::new(Reason::AddressTaken, message, "attach the container again"));
         }
 
         if self.endpoint_named(network, node, &endpoint.name).is_some_and(is_foreign) {
@@ -139,7 +153,7 @@ fn is_of_host(listing: &Listing, report: &ReportContainers) -> bool {
         && listing.size() <= MAX_HOST_LISTING_BYTES
 }
 
-/// Returns whether an engine can have this row on a network with these subnets.
+/// Returns whether a table can have this row on a network with these subnets.
 fn is_consistent(Row { endpoint, workload, listing }: &Row, subnets: &[Subnet]) -> bool {
     let is_inside = |(subnet, address): (&Subnet, &IpAddr)| subnet.cidr.contains(address);
 
@@ -148,8 +162,16 @@ fn is_consistent(Row { endpoint, workload, listing }: &Row, subnets: &[Subnet]) 
         && endpoint.former_addresses.len() <= Endpoint::MAX_FORMER * subnets.len()
         && endpoint.former_addresses.iter().all(|former| subnets.iter().any(|subnet| subnet.cidr.contains(former)))
         && !endpoint.is_spare()
-        && endpoint.egress.is_none()
+        && fits_its_owner(endpoint)
         && (endpoint.is_up() || !endpoint.is_placed())
         && workload.iter().all(|workload| workload.network == endpoint.network && workload.endpoint == endpoint.id)
         && listing.iter().all(|listing| listing.network == endpoint.network && listing.endpoint == endpoint.id)
+}
+
+fn fits_its_owner(endpoint: &Endpoint) -> bool {
+    match endpoint.owner() {
+        Owner::Engine => endpoint.egress.is_none(),
+        Owner::Attach => endpoint.engine_id.is_none() && endpoint.is_placed(),
+        Owner::Host => false,
+    }
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::owner::Owner;
 use pontoon_model::report::{ReportContainers, Row};
 use pontoon_model::state::State;
 use pontoon_proto::v1;
@@ -273,7 +274,8 @@ impl OwnContainer {
 /// Returns the rows of the containers with the label, each with its role.
 fn labelled_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
     let rows = table.holdings.values().flat_map(|holding| holding.rows());
-    rows.filter_map(|row| Some((row, Role::of(row.workload.as_ref()?)?)))
+    let of_engine = rows.filter(|row| row.endpoint.owner() == Owner::Engine);
+    of_engine.filter_map(|row| Some((row, Role::of(row.workload.as_ref()?)?)))
 }
 
 /// Returns the ids of all networks of a row's container.

@@ -7,7 +7,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::id::NetworkId;
-use pontoon_model::object::Endpoint;
+use pontoon_model::object::{Endpoint, EndpointState};
+use pontoon_model::owner::Owner;
 use pontoon_model::rejection::Reason;
 use pontoon_model::report::Row;
 use pontoon_model::state::State;
@@ -160,7 +161,8 @@ impl Step<'_> {
             let Err(refusal) = replica.check_rights(&row.endpoint) else { continue };
 
             // `pontoon attach` has taken the name meanwhile.
-            let can_give_way = refusal.reason == Reason::EndpointNameTaken && row.endpoint.is_named();
+            let is_of_engine = row.endpoint.owner() == Owner::Engine;
+            let can_give_way = is_of_engine && refusal.reason == Reason::EndpointNameTaken && row.endpoint.is_named();
             if !can_give_way || self.put(without_name(&row)).is_err() {
                 self.remove(row.endpoint.id);
                 losses.extend(loss_warning(&row.endpoint, &format!("{}; {}", refusal.message, refusal.hint)));
@@ -177,6 +179,7 @@ impl Step<'_> {
         let used: BTreeSet<IpAddr> = self.holding.rows().flat_map(|row| &row.endpoint.addresses).copied().collect();
 
         self.holding.offers.retain(|address, _| may_use(address));
+        self.holding.detached_by.retain(|id, _| replica.endpoints.contains_key(id));
         let stock = &mut self.holding.stock;
         stock.free.retain(|free| may_use(&free.address) && !used.contains(&free.address));
         stock.chosen.retain(may_use);
@@ -199,11 +202,12 @@ impl Step<'_> {
 fn conflicts(own: &Endpoint, other: &Endpoint) -> bool {
     own.name == other.name
         || own.mac == other.mac
-        || own.engine_id == other.engine_id
+        || (own.engine_id.is_some() && own.engine_id == other.engine_id)
         || own.addresses.iter().any(|address| other.addresses.contains(address))
 }
 
-/// Returns the warning about a lost endpoint, if its container runs.
+/// Returns the warning about a lost endpoint, if its container runs. An unfinished `pontoon attach` fails instead.
 fn loss_warning(endpoint: &Endpoint, why: &str) -> Option<String> {
-    endpoint.is_up().then(|| format!("container {} has lost a network: {why}", endpoint.name))
+    let is_attaching = endpoint.owner() == Owner::Attach && endpoint.state == EndpointState::Pending;
+    (endpoint.is_up() && !is_attaching).then(|| format!("container {} has lost a network: {why}", endpoint.name))
 }

@@ -8,6 +8,7 @@ use std::net::IpAddr;
 
 use pontoon_model::level::FORMER_ADDRESSES;
 use pontoon_model::object::Endpoint;
+use pontoon_model::owner::Owner;
 use pontoon_model::report::Row;
 
 use super::stock::{FreeAddress, Stock};
@@ -23,7 +24,7 @@ impl Step<'_> {
 
         let mut released = self.released_by_name();
         let mut changed = Vec::new();
-        for row in self.holding.rows() {
+        for row in self.holding.rows().filter(|row| row.endpoint.owner() == Owner::Engine) {
             // An address leads to one row only, even while Compose has two containers for one name.
             let own = released.remove(lasting_name(&row.endpoint.name)).unwrap_or_default();
             let former_addresses = self.most_needed(&row.endpoint, &own);

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::EngineNetwork;
-use pontoon_model::owner::Owner;
 use pontoon_model::report::{ReportContainers, Row};
 use pontoon_model::state::State;
 
@@ -24,7 +23,7 @@ impl Table {
         }
 
         let mut known = BTreeMap::<NetworkId, Vec<EndpointId>>::new();
-        for endpoint in replica.endpoints_of_node(node).filter(|endpoint| endpoint.owner() == Owner::Engine) {
+        for endpoint in replica.endpoints_of_node(node).filter(|endpoint| endpoint.is_row()) {
             known.entry(endpoint.network).or_default().push(endpoint.id);
         }
 
@@ -60,6 +59,9 @@ impl Table {
             return Some(ReportContainers { takeovers, ..ReportContainers::empty(id, me, report.base) });
         }
 
+        if let Some(detached) = holding.detached_part(replica, &report) {
+            report = detached;
+        }
         report.returned.extend(&holding.stock.returned);
         report.cut_to_fit();
 

@@ -8,7 +8,9 @@ use pontoon_model::command::PlaceEndpoint;
 use pontoon_model::container::{Health, HealthAndPorts};
 use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, Epoch, Mac};
+use pontoon_model::level::OWNERS;
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
+use pontoon_model::owner::Owner;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::report::Row;
 use pontoon_model::workload::Workload;
@@ -103,6 +105,7 @@ impl Step<'_> {
             egress: None,
             created: self.context.now,
             epoch: Epoch::at(self.context.replica.applied_index),
+            stored_owner: self.context.replica.has_level(OWNERS).then_some(Owner::Engine),
             engine_id: Some(start.engine_id.clone()),
             ipv6_off: false,
             ports: Vec::new(),
@@ -136,7 +139,7 @@ impl Step<'_> {
     }
 
     /// Frees the MAC of a starting container. A stopped container with the MAC is usually the same container.
-    fn take_mac(&mut self, new: &Endpoint) -> Result<(), Rejection> {
+    pub(super) fn take_mac(&mut self, new: &Endpoint) -> Result<(), Rejection> {
         self.context.replica.check_own_mac(new)?;
 
         let holder = self.holding.find(|other| other.mac == new.mac && other.id != new.id);
@@ -233,13 +236,17 @@ impl Step<'_> {
             self.remove(predecessor.endpoint.id);
         }
 
-        // An engine gives a name to one container at a time, so the other container was renamed or removed.
-        if let Some(other) = self.holding.find(|other| other.name == endpoint.name && other.id != endpoint.id) {
-            self.put(without_name(other))?;
-        }
-
         let listing = listing.filter(|listing| listing.describes(&endpoint));
-        self.put(Row { endpoint, workload, listing })
+        let row = Row { endpoint, workload, listing };
+
+        match self.holding.find(|other| other.name == row.endpoint.name && other.id != row.endpoint.id) {
+            // A container of `pontoon attach` keeps its name.
+            Some(other) if other.endpoint.owner() != Owner::Engine => return self.put(without_name(&row)),
+            // An engine gives a name to one container at a time, so the other container was renamed or removed.
+            Some(other) => self.put(without_name(other))?,
+            None => {}
+        }
+        self.put(row)
     }
 
     pub(super) fn label(&mut self, workload: Workload) -> Result<(), Rejection> {
@@ -285,6 +292,12 @@ impl Step<'_> {
     pub(super) fn remove(&mut self, id: EndpointId) {
         let Some(row) = self.holding.rows.remove(&id) else { return };
         let Endpoint { name, mac, addresses, .. } = &row.endpoint;
+
+        // The log keeps these addresses for a while, for the next `pontoon attach` with this name.
+        if row.endpoint.owner() == Owner::Attach {
+            return self.holding.stock.returned.extend(addresses);
+        }
+
         let index = self.context.replica.applied_index.0;
         let last = LastHolder { name: name.clone(), had_usual_mac: *mac == Mac::usual(addresses), index };
 

@@ -1,5 +1,6 @@
 //! The table against the real log, with stepped time.
 
+mod attached;
 mod former;
 mod takeovers;
 

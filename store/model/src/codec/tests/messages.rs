@@ -5,6 +5,7 @@ use prost::Message;
 
 use crate::admin::{Audited, CreateAdmin, Origin, Role};
 use crate::apply::ObjectKey;
+use crate::block::GrantEndpoint;
 use crate::codec::{
     CodecError, SNAPSHOT_FORMAT, decode_entry, decode_snapshot, encode_entry, encode_snapshot, lease_view, object_hash,
     response, result,
@@ -127,6 +128,7 @@ fn commands() -> Vec<Command> {
         Command::CreateNetwork(full_network()),
         Command::RemoveNetwork { network: NetworkId(4) },
         Command::CreateEndpoint(world.container(&web, 1, "c1")),
+        Command::GrantEndpoint(GrantEndpoint { request: endpoint.clone() }),
         Command::CreateEndpoint(endpoint),
         Command::ActivateEndpoint { endpoint: EndpointId(5), epoch: Epoch(6) },
         Command::RemoveEndpoint { endpoint: EndpointId(5), epoch: Epoch(6) },

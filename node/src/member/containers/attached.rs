@@ -1,0 +1,97 @@
+//! The endpoints of `pontoon attach` in the table. Unlike an engine, `attach` promises a majority, so each change waits for
+//! its report.
+//!
+//! A node without a table, or beside an older node, writes plain commands. Such an endpoint never becomes a row.
+
+use pontoon_rules::containers::table::{Answer, Event};
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::block::GrantEndpoint;
+use pontoon_store::model::command::{Command, CreateEndpoint, OWNERS, Outcome};
+use pontoon_store::model::object::{Endpoint, Labels};
+use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::workload::Workload;
+use tokio::time::{Instant, timeout_at};
+
+use super::HostTable;
+use crate::error::DaemonError;
+use crate::member::WRITE_DEADLINE;
+
+impl HostTable<'_> {
+    /// Creates a pending endpoint, and returns it once the log has it. The collector ends the endpoint of a failed call.
+    pub(crate) async fn attach(
+        self,
+        end: Instant,
+        request: &CreateEndpoint,
+        labels: &Labels,
+        origin: Option<&Origin>,
+    ) -> Result<Endpoint, DaemonError> {
+        let member = self.member;
+        let addresses = (request.network, &request.addresses[..]);
+        let propose =
+            async |command| endpoint_of(member.propose_with_addresses(end, addresses, command, origin).await?);
+
+        let takes_row = self.exists() && member.replica().has_level(OWNERS);
+        if !takes_row {
+            let endpoint = propose(Command::CreateEndpoint(request.clone())).await?;
+            if !labels.is_empty() {
+                member.propose(Command::ReportWorkload(Workload::of(&endpoint, labels.clone(), false)), origin).await?;
+            }
+            return Ok(endpoint);
+        }
+
+        // Another container can take an address or the MAC between the grant and the report. The next grant then chooses
+        // another one, or names the reason.
+        loop {
+            // Until the table has seen the return of an address, it would return the address again after a new grant.
+            self.record(request.network, Event::Replicated).await?;
+            let granted = propose(Command::GrantEndpoint(GrantEndpoint { request: request.clone() })).await?;
+
+            let answer = self.change(|table, context| table.attach(context, granted, labels.clone())).await??;
+            if let Answer::Endpoint(pending) = answer
+                && let Some(reported) = self.reported(end, &pending).await?
+            {
+                return Ok(reported);
+            }
+        }
+    }
+
+    /// Records that the interfaces of a pending endpoint exist. Returns the endpoint once the log has it as active.
+    pub(crate) async fn activate(self, endpoint: &Endpoint) -> Result<Endpoint, DaemonError> {
+        if !endpoint.is_row() {
+            let command = Command::ActivateEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
+            return endpoint_of(self.member.propose(command, None).await?);
+        }
+
+        self.change(|table, context| table.activate(context, endpoint)).await??;
+        let active = self.reported(Instant::now() + WRITE_DEADLINE, endpoint).await?;
+
+        active.ok_or_else(|| {
+            let message = format!("container {} was detached before its attach had ended", endpoint.name);
+            DaemonError::new(Reason::EndpointNotFound, message, "attach the container again")
+        })
+    }
+
+    /// Removes the row of an endpoint whose interfaces are gone. Needs no majority.
+    pub(crate) async fn detach(self, endpoint: &Endpoint, origin: Option<&Origin>) -> Result<(), DaemonError> {
+        let origin = origin.cloned().unwrap_or_else(Origin::daemon);
+        self.change(|table, context| table.detach(context, endpoint, origin)).await
+    }
+
+    /// Waits until the log has the latest change of a row. Returns the log's endpoint; `None` if the row is gone.
+    pub(crate) async fn reported(self, end: Instant, endpoint: &Endpoint) -> Result<Option<Endpoint>, DaemonError> {
+        let mut changes = self.member.changes();
+        let is_late = timeout_at(end, changes.wait_for(|_| self.is_reported(endpoint))).await.is_err();
+        if is_late {
+            return Err(self.member.late_write_error().await);
+        }
+
+        Ok(self.member.replica().endpoints.get(&endpoint.id).cloned())
+    }
+}
+
+fn endpoint_of(outcome: Outcome) -> Result<Endpoint, DaemonError> {
+    match outcome {
+        Outcome::Endpoint(endpoint) => Ok(endpoint),
+        other => Err(DaemonError::unexpected(&other)),
+    }
+}
