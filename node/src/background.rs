@@ -32,7 +32,7 @@ use crate::member::containers::creation::TableCreation;
 use crate::member::containers::ipv6::Ipv6Switches;
 use crate::member::containers::reporter::Reporter;
 use crate::member::containers::{Containers, announcer, sharing, single};
-use crate::member::endpoints::attach;
+use crate::member::endpoints::collector::Collector;
 use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::monitors::relay::{self, ChosenPaths, PathChooser};
 use crate::member::monitors::switching::Switching;
@@ -167,7 +167,7 @@ fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken
         egress_subnet: daemon.config.egress_subnet,
         reported: None,
     };
-    let collector = attach::Collector { member: member.clone(), passes: member.reconciler.status() };
+    let collector = Collector { member: member.clone(), passes: member.reconciler.status() };
     let comparisons = clock::Comparisons { member: member.clone(), applied: member.changes(), nodes: BTreeMap::new() };
     let reconciler = member.reconciler.clone();
 

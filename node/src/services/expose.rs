@@ -12,7 +12,8 @@ use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Network};
 
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::{Member, attach};
+use crate::member::Member;
+use crate::member::endpoints::ending;
 
 /// Returns this host's link to a network, with the link's endpoint.
 fn own_link(member: &Member, network: NetworkId) -> Option<(HostLink, Endpoint)> {
@@ -86,7 +87,7 @@ async fn wait_for_kernel(member: &Member, network: &Network) -> Result<(), Daemo
 pub(super) async fn end_unused_link(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
     let is_unused = |link: &HostLink| link.exposure.is_none() && link.open.is_empty() && link.taken.is_empty();
     match own_link(member, network) {
-        Some((link, endpoint)) if is_unused(&link) => attach::end(member, &[(endpoint.id, endpoint.epoch)], None).await,
+        Some((link, endpoint)) if is_unused(&link) => ending::end(member, &[(endpoint.id, endpoint.epoch)], None).await,
         _ => Ok(()),
     }
 }

@@ -13,7 +13,8 @@ use pontoon_store::model::object::Endpoint;
 use tokio::time::Instant;
 
 use crate::error::{DaemonError, unless_over};
-use crate::member::{Member, attach};
+use crate::member::Member;
+use crate::member::endpoints::ending;
 
 /// Maximum time for which a stop waits for the log. A user of the engine is waiting.
 const STOP_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -142,10 +143,10 @@ impl PlainWrites<'_> {
         let epoch = member.replica().endpoints.get(&id).filter(|known| known.is_up()).map(|known| known.epoch);
         let Some(epoch) = epoch.filter(|epoch| !member.local_endpoints.is_left(id, *epoch)) else { return Ok(()) };
         if member.store().live_leader().is_none() {
-            return attach::end_later(member, &[(id, epoch)]).await;
+            return ending::end_later(member, &[(id, epoch)]).await;
         }
 
-        match attach::end_until(Instant::now() + STOP_TIMEOUT, member, &[(id, epoch)], Some(&Origin::engine())).await {
+        match ending::end_until(Instant::now() + STOP_TIMEOUT, member, &[(id, epoch)], Some(&Origin::engine())).await {
             Err(error) if error.is_unanswered() => Ok(()),
             result => result,
         }

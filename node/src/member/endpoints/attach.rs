@@ -1,10 +1,8 @@
 //! Attaches network namespaces of this host: the table gets a pending row, the reconcile loop makes the interfaces, and
 //! the row becomes active. If a step fails, the endpoint ends.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
-use std::sync::Arc;
-use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::{ShellCommand, v1};
@@ -14,22 +12,21 @@ use pontoon_rules::dataplane::egress::host_of;
 use pontoon_rules::features::policy::check_enforceable;
 use pontoon_rules::features::preflight::check_port;
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::{Command, CreateEndpoint};
+use pontoon_store::model::command::CreateEndpoint;
 use pontoon_store::model::id::{EndpointId, Epoch, Mac, NetworkId};
 use pontoon_store::model::object::{Endpoint, EndpointState, Labels, Sandbox};
 use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
-use pontoon_store::rt::watch;
 use tokio::time::Instant;
 use tracing::warn;
 
+use super::ending::{end, end_later};
 use super::local::Attaching;
-use crate::error::{DaemonError, ErrorKind, unless_over};
+use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
-use crate::member::{Member, WRITE_DEADLINE, objects};
-use crate::periodic::{PERIOD, Periodic, changed};
-use crate::reconcile::{DataPlaneStatus, PassReport};
+use crate::member::{Member, objects};
+use crate::reconcile::PassReport;
 
 /// Request to attach a network namespace.
 #[derive(Debug)]
@@ -289,178 +286,6 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
         return Err(DaemonError::new(Reason::EndpointNotFound, message, hint));
     }
     Ok(selected)
-}
-
-/// Ends endpoints, given with their epochs: first removes their interfaces, then releases their leases.
-///
-/// In this order, a killed daemon makes the interfaces again at its next start. In the opposite order, an address could
-/// be in use here after the cluster has leased the address to another endpoint.
-///
-/// After a failure, the endpoints stay marked as ending, because a release without an answer may still take effect. The
-/// collector ends the endpoints later.
-pub(crate) async fn end(
-    member: &Member,
-    endpoints: &[(EndpointId, Epoch)],
-    origin: Option<&Origin>,
-) -> Result<(), DaemonError> {
-    end_until(Instant::now() + WRITE_DEADLINE, member, endpoints, origin).await
-}
-
-/// Ends endpoints like [`end`], with a deadline. The collector continues with the endpoints that the cluster has not
-/// confirmed by then.
-pub(crate) async fn end_until(
-    deadline: Instant,
-    member: &Member,
-    endpoints: &[(EndpointId, Epoch)],
-    origin: Option<&Origin>,
-) -> Result<(), DaemonError> {
-    if endpoints.is_empty() {
-        return Ok(());
-    }
-
-    let _guard = member.local_endpoints.begin_ending(endpoints);
-    let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
-
-    let mut result = Ok(());
-    for (endpoint, epoch) in endpoints {
-        if let Some(problem) = report.not_removed.get(endpoint) {
-            let message = format!("cannot remove the interface of endpoint {endpoint}: {problem}");
-            result = Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status"));
-        } else {
-            release(deadline, member, *endpoint, *epoch, origin).await?;
-        }
-    }
-
-    // Remove the bridge and the egress interface if no other endpoint needs them. Another endpoint of the container may
-    // take over the egress interface.
-    member.reconciler.pass_for([]).await?;
-    result
-}
-
-/// Removes the interfaces of endpoints now. The collector releases the leases later.
-pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]) -> Result<(), DaemonError> {
-    if endpoints.is_empty() {
-        return Ok(());
-    }
-
-    let _guard = member.local_endpoints.begin_ending(endpoints);
-    member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
-    Ok(())
-}
-
-/// Ends an endpoint without an interface. Succeeds if the endpoint has already ended.
-async fn release(
-    deadline: Instant,
-    member: &Member,
-    endpoint: EndpointId,
-    epoch: Epoch,
-    origin: Option<&Origin>,
-) -> Result<(), DaemonError> {
-    // The view lacks a row whose removal is unreported, and the replica lacks a row whose creation is.
-    let in_view = member.view().endpoints.get(&endpoint).cloned();
-    let known = in_view.or_else(|| member.replica().endpoints.get(&endpoint).cloned());
-
-    match known {
-        Some(row) if row.owner() == Owner::Attach && row.is_row() && member.table().exists() => {
-            member.table().detach(&row, origin).await?;
-            member.table().reported(deadline, &row).await?;
-        }
-        // An engine's endpoint with a known container keeps its leases.
-        Some(known) if known.owner() == Owner::Engine && known.container_id.is_some() => {
-            unless_over(member.propose_until(deadline, Command::StopEndpoint { endpoint, epoch }, origin).await)?;
-        }
-        _ => unless_over(member.propose_until(deadline, Command::RemoveEndpoint { endpoint, epoch }, origin).await)?,
-    }
-
-    member.local_endpoints.finish_ending(endpoint, &member.view());
-    Ok(())
-}
-
-/// Ends unused endpoints of this node: their namespace is gone, or their attach never finished.
-#[derive(Debug)]
-pub(crate) struct Collector {
-    pub(crate) member: Arc<Member>,
-    /// Status of the reconcile loop.
-    pub(crate) passes: watch::Receiver<DataPlaneStatus>,
-}
-
-impl Periodic for Collector {
-    async fn run(&mut self) -> Result<Duration, DaemonError> {
-        let vanished = self.passes.borrow_and_update().vanished.clone();
-        self.member.count_reclaimed(collect(&self.member, &vanished).await?);
-        Ok(PERIOD)
-    }
-
-    async fn wake(&mut self) {
-        tokio::select! {
-            () = changed(&mut self.passes) => {}
-            () = self.member.local_endpoints.work_over() => {}
-        }
-    }
-}
-
-/// Ends endpoints of this node whose namespace is gone, whose attach never finished, or whose earlier ending failed.
-/// Returns their number.
-async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Result<u64, DaemonError> {
-    // The end of an engine's endpoint needs no majority.
-    let of_engine = |endpoint: &Endpoint| endpoint.owner() == Owner::Engine;
-    let stopped: Vec<Endpoint> = garbage(member, vanished).into_iter().filter(of_engine).collect();
-    for endpoint in &stopped {
-        member.table().record_stop(endpoint).await?;
-    }
-
-    let mut endpoints = member.local_endpoints.abandoned(&member.view());
-    if !endpoints.is_empty() {
-        tracing::info!(
-            ?endpoints,
-            "continuing the removal of endpoints after an interrupted detach or a failed attach"
-        );
-    }
-
-    // If an engine reuses an endpoint, the epoch changes, and the endpoint is no longer a suspect.
-    let suspects: BTreeSet<_> =
-        garbage(member, vanished).iter().map(|endpoint| (endpoint.id, endpoint.epoch)).collect();
-    if !suspects.is_empty() {
-        // The local state can lack the result of an attach that the cluster has confirmed. Therefore, end only
-        // endpoints that are unused both before and after the refresh. The list from before the refresh excludes
-        // endpoints of attaches that began later.
-        member.refresh().await?;
-    }
-
-    let is_suspect = |endpoint: &Endpoint| suspects.contains(&(endpoint.id, endpoint.epoch));
-    for endpoint in garbage(member, vanished).into_iter().filter(is_suspect) {
-        tracing::info!(
-            endpoint = %endpoint.id,
-            name = endpoint.name,
-            netns = ?endpoint.sandbox().map(|sandbox| &sandbox.netns),
-            state = ?endpoint.state,
-            "releasing the lease of an endpoint: its network namespace is gone, or the endpoint was never complete"
-        );
-        endpoints.push((endpoint.id, endpoint.epoch));
-    }
-
-    if !endpoints.is_empty() {
-        let collector = Origin { who: "pontoond".to_owned(), from: "namespace gone, or never finished".to_owned() };
-        end(member, &endpoints, Some(&collector)).await?;
-    }
-    Ok((stopped.len() + endpoints.len()) as u64)
-}
-
-/// Returns the endpoints of this node whose namespace is gone or whose attach is unfinished, unless a request works on
-/// them.
-fn garbage(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Vec<Endpoint> {
-    let state = member.view();
-    let mut garbage = Vec::new();
-
-    for endpoint in state.endpoints_of_node(member.node()) {
-        // Ignore an engine's pending endpoints: the sync loop compares these endpoints with the engine's list.
-        let is_unfinished = endpoint.state == EndpointState::Pending && endpoint.owner() != Owner::Engine;
-        let has_vanished = vanished.get(&endpoint.id).is_some_and(|key| endpoint.is_in(key));
-        if (is_unfinished || has_vanished) && !member.local_endpoints.is_busy(endpoint) {
-            garbage.push(endpoint.clone());
-        }
-    }
-    garbage
 }
 
 pub(crate) fn response(state: &State, endpoint: &Endpoint) -> v1::AttachResponse {
