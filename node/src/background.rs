@@ -24,7 +24,6 @@ use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
 use crate::discovery::report::ListingWriter;
-use crate::docker::foreign::ForeignSubnets;
 use crate::identity::lost::LostNodes;
 use crate::identity::{DROPS, EVENTS, JOURNAL, Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
@@ -42,6 +41,7 @@ use crate::member::monitors::{clock, drops, holders, hosts, lost, nat, path_mtu,
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
+use crate::services::workloads::WorkloadWriter;
 use crate::{diagnosis, discovery, dns, docker, services};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
@@ -80,6 +80,10 @@ impl StateSource for Source {
 
     fn service_facts(&self) -> Arc<ContainerFacts> {
         self.local_endpoints.services.facts()
+    }
+
+    fn has_engine_answered(&self) -> bool {
+        self.local_endpoints.details().has_answered()
     }
 
     fn path_choices(&self) -> Arc<PathChoices> {
@@ -158,12 +162,12 @@ fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken
     let names = daemon.config.names();
     let tasks = &daemon.tasks;
 
-    let foreign = ForeignSubnets::of(daemon);
+    let engine = daemon.engine.clone();
     let reporter = member.clone();
     let reports = report::HostReporter {
         member: member.clone(),
         passes: member.reconciler.status(),
-        engine: move |facts: &mut HostFacts| foreign.describe(&reporter, facts),
+        engine: move |facts: &mut HostFacts| docker::foreign::describe(&engine, &reporter, facts),
         egress_subnet: daemon.config.egress_subnet,
         reported: None,
     };
@@ -189,12 +193,8 @@ fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken
             tasks.task("lost-hosts"),
             lost::run(member.clone(), LostNodes::read(&daemon.config.data_dir)),
         ),
-        spawn_loop(
-            member,
-            tasks.task("events"),
-            events::run(member.clone(), daemon.names.observations(), daemon.config.data_dir.join(EVENTS)),
-        ),
-        spawn(services::run(member.clone(), daemon.names.clone(), names, tasks.task("services"))),
+        spawn_loop(member, tasks.task("events"), events::run(member.clone(), daemon.config.data_dir.join(EVENTS))),
+        spawn(services::run(member.clone(), names, tasks.task("services"))),
     ]
 }
 
@@ -253,9 +253,9 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
     spawned.extend([
         spawn_periodic(member, tasks.task("table"), creation),
         spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))),
-        spawn_loop(member, tasks.task("foreign-subnets"), ForeignSubnets::of(daemon).follow(member.clone())),
+        spawn_periodic(member, tasks.task("labels"), WorkloadWriter::new(member.clone())),
         spawn(docker::run(sync)),
-        spawn(single::run(member.clone(), daemon.slot.clone(), daemon.names.observations(), tasks.task("single"))),
+        spawn(single::run(member.clone(), daemon.slot.clone(), tasks.task("single"))),
         spawn_loop(member, tasks.task("catch-up"), discovery::views::catch_up(member.clone(), RECOVERY_TIMEOUT)),
         spawn_periodic(member, tasks.task("discovery"), ListingWriter::new(daemon, member.clone())),
     ]);

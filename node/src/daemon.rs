@@ -2,11 +2,9 @@
 
 pub(crate) mod counts;
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use ipnet::IpNet;
 use parking_lot::RwLock;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::TaskBoard;
@@ -46,8 +44,6 @@ pub struct Daemon {
     pub(crate) neighbours: NeighbourLimits,
     /// Facts about Docker that the cluster's state does not have.
     pub(crate) engine: ThreadSafe<Arc<EngineFacts>>,
-    /// Subnets of the engine's networks of other drivers.
-    pub(crate) foreign_subnets: Arc<parking_lot::Mutex<BTreeSet<IpNet>>>,
     /// DNS names of containers.
     pub(crate) names: ThreadSafe<Arc<Resolver>>,
     /// Counts of the discovery socket.
@@ -72,7 +68,6 @@ impl Daemon {
             slot,
             stop,
             engine: ThreadSafe::new(Arc::default()),
-            foreign_subnets: Arc::default(),
             names: ThreadSafe::new(Arc::default()),
             discovery: ThreadSafe::new(DiscoveryCounts::default()),
             data: ThreadSafe::new(Mutex::new(data)),

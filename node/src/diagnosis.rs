@@ -44,8 +44,7 @@ pub(crate) struct Running {
 }
 
 /// Returns an endpoint of this node with its namespace, if the container runs.
-pub(crate) fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Option<Running> {
-    let observed = daemon.names.observations().borrow().clone();
+pub(crate) fn running(member: &Member, id: EndpointId) -> Option<Running> {
     let ended = member.ended();
     let view = member.view();
 
@@ -56,27 +55,15 @@ pub(crate) fn running(daemon: &Daemon, member: &Member, id: EndpointId) -> Optio
 
     let sandbox = match endpoint.sandbox() {
         Some(sandbox) => sandbox.clone(),
-        // Without a majority, only the engine knows the namespace of a container that has started.
-        None => {
-            let observed = observed?;
-            let container = observed.inspected.get(endpoint.engine_id.as_ref()?)?;
-            kernel::sandbox(&container.netns).ok()?
-        }
+        // The row gets the namespace a moment after the start.
+        None => kernel::sandbox(member.local_endpoints.joined(&view).get(&id)?).ok()?,
     };
     Some(Running { endpoint: endpoint.clone(), sandbox })
 }
 
 /// Asks the engine for the main process of an endpoint's container. `None`: the engine does not report the container.
 pub(crate) async fn process(daemon: &Daemon, endpoint: &Endpoint) -> Option<Process> {
-    let id = observed_container_id(daemon, endpoint).or(endpoint.container_id.clone())?;
-    runs::process(daemon, &id).await
-}
-
-/// Returns the id of an endpoint's container, as this host's engine has last reported the id.
-fn observed_container_id(daemon: &Daemon, endpoint: &Endpoint) -> Option<String> {
-    let facts = daemon.try_member()?.local_endpoints.services.facts();
-    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
-    Some(container.id.clone())
+    runs::process(daemon, endpoint.container_id.as_ref()?).await
 }
 
 /// Returns the user whose sockets a container's probes get. A container without a known process counts as root's.

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use parking_lot::Mutex;
 use pontoon_rules::containers::inventory::Inventory;
+use pontoon_rules::containers::seen::Observation;
 use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::command::CreateNetwork;
 use pontoon_store::model::id::{NetworkId, NodeId};
@@ -48,6 +49,10 @@ pub(crate) struct EngineFacts {
     pub(crate) miscounts_endpoints: AtomicBool,
     /// Ranges from which the engine takes the subnets of its own networks.
     pub(crate) pools: Mutex<Vec<IpNet>>,
+    /// Subnets of the engine's networks of other drivers.
+    pub(crate) foreign_subnets: Mutex<BTreeSet<IpNet>>,
+    /// Result of the latest scan, also of an earlier connection. The features read the rows instead.
+    pub(crate) observed: Mutex<Option<Arc<Observation>>>,
     /// Labels that the cluster from before a recovery had, by the id of their container.
     pub(crate) carried_labels: Mutex<BTreeMap<String, Labels>>,
     /// Folder of the engine's data.

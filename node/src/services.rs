@@ -1,10 +1,11 @@
-//! Background work for services. On a node without services and labels, only the first loop wakes.
+//! Background work for services. On a node without services and labels, only `facts` and `workloads` wake.
 //!
 //! - `facts`: gathers what this node knows ahead of the cluster, and holds the published ports; never waits for a
 //!   majority
 //! - `backends`: reads what the rules in a backend need from the kernel
 //! - `overflows`: warns of full tables
-//! - `report`: writes the labels and the ports of this node
+//! - `workloads`: writes the labels of this node's containers into their rows
+//! - `report`: writes the ports of this node
 //! - `declare`: on the leader, creates and removes what labels declare
 //! - `expose`: puts this host on a network
 
@@ -15,6 +16,7 @@ mod facts;
 mod overflows;
 mod ports;
 mod report;
+pub(crate) mod workloads;
 
 use std::sync::Arc;
 
@@ -22,21 +24,20 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::tasks::Task;
 use tokio::sync::watch;
 
-use crate::dns::{self, Resolver};
+use crate::dns;
 use crate::member::Member;
 use crate::periodic::repeat;
 
 /// Runs until the member stops.
-pub(crate) async fn run(member: Arc<Member>, resolver: Arc<Resolver>, names: KernelNames, task: Task) {
+pub(crate) async fn run(member: Arc<Member>, names: KernelNames, task: Task) {
     // Each round of `facts` wakes the other loops.
     let (gathered, rounds) = watch::channel(None);
     let writer = report::ServiceWriter::new(member.clone(), names.clone(), rounds.clone());
     let backends = backends::run(&member, rounds.clone());
     let overflows = overflows::run(&member, &names, rounds.clone());
-    let listeners = dns::host::run(&member, &resolver, &names, rounds);
+    let listeners = dns::host::run(&member, &names, rounds);
 
-    let all = async {
-        tokio::join!(facts::run(&member, &resolver, gathered), repeat(task, writer), listeners, backends, overflows)
-    };
+    let all =
+        async { tokio::join!(facts::run(&member, gathered), repeat(task, writer), listeners, backends, overflows) };
     member.unless_stopped(Box::pin(all)).await;
 }

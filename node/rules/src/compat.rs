@@ -1,7 +1,7 @@
 //! Types and functions of earlier releases that the daemon no longer uses.
 
 pub(crate) mod fence;
-mod local_names;
+pub(crate) mod local_names;
 pub(crate) mod paths;
 pub(crate) mod twins;
 pub(crate) mod waiting;

@@ -3,6 +3,7 @@
 //! - [`seen`]: networks and containers as an engine reports them
 //! - [`inventory`]: the same in more detail, for discovery
 //! - [`table`]: containers and addresses that this node owns
+//! - [`details`]: details of this host's containers that the table lacks
 //! - [`labels`], [`compose`]: Pontoon's labels, and the labels that Docker Compose sets
 //! - `engine_ports`: ports of `docker run -p`
 //! - [`facts`]: facts that this node knows without the cluster
@@ -17,6 +18,7 @@
 pub mod candidates;
 pub mod compose;
 pub mod declarations;
+pub mod details;
 pub(crate) mod engine_ports;
 pub mod facts;
 pub mod former;

@@ -18,6 +18,7 @@ use crate::dataplane::egress;
 use crate::dataplane::observed::HostFacts;
 
 mod cut_off;
+mod details;
 mod health;
 mod leaving;
 mod recreation;
@@ -30,6 +31,7 @@ mod unconnected;
 #[cfg(test)]
 mod tests;
 
+pub use details::detail_changes;
 pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Amendment, Creation, DISCOVER_OPTION, original_prefixes};

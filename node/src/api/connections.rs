@@ -125,6 +125,7 @@ struct Reading {
 /// Counts the connections of this host's containers. Blocks.
 fn read_sockets(member: &Member) -> Reading {
     let facts = member.local_endpoints.services.facts();
+    let details = member.local_endpoints.details();
     let mut reading = Reading::default();
     // A container on several networks has several endpoints, but one set of sockets.
     let mut containers = BTreeMap::<Sandbox, Vec<Endpoint>>::new();
@@ -132,8 +133,9 @@ fn read_sockets(member: &Member) -> Reading {
     let view = member.view();
     let running = view.containers_of_node(member.node()).filter(|endpoint| endpoint.is_up());
     for endpoint in Endpoint::oldest_first(running) {
-        let engine_labels = || Some(&facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?.labels.effective);
-        let labels = engine_labels().or(view.workload(endpoint).map(|workload| &workload.labels));
+        // A row has Compose's labels only if a selector needs them.
+        let all_labels = details.container_on(endpoint).map(|container| &container.labels.effective);
+        let labels = all_labels.or(view.workload(endpoint).map(|workload| &workload.labels));
         reading.sample.groups.extend(labels.and_then(compose::group).map(|group| (endpoint.id.0, group)));
 
         if let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) {
@@ -166,11 +168,13 @@ fn read_sockets(member: &Member) -> Reading {
 fn refusals(member: &Member) -> Vec<v1::ListDropsResponse> {
     let recorded = member.monitors.drops.lock();
     let facts = member.local_endpoints.services.facts();
+    let details = member.local_endpoints.details();
     let view = member.view();
 
     let mut lists = Vec::new();
     for network in view.networks.values().filter(|network| network.is_policed()) {
-        let (mut drops, _) = recorded.log.list(&Policy::of(&view, network, &facts, &BTreeSet::new()), wall_clock());
+        let policy = Policy::of(&view, network, &facts, &BTreeSet::new()).with_all_labels(&details);
+        let (mut drops, _) = recorded.log.list(&policy, wall_clock());
         drops.retain(|drop| !drop.allowed && drop.age_ms < REFUSAL_AGE_MS);
 
         let mode = v1::PolicyMode::from(network.policy()).into();

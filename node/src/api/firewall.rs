@@ -87,8 +87,7 @@ async fn findings(daemon: &Daemon, member: &Member) -> Vec<Finding> {
     let read_filters = async {
         // The daemon opens Docker's chain itself.
         member.reconciler.pass_for([]).await.ok()?;
-        let awaits_engine = member.reconciler.status().borrow().facts.awaits_engine;
-        if awaits_engine && member.local_endpoints.services.facts().containers.is_none() {
+        if member.reconciler.status().borrow().facts.awaits_engine {
             return None;
         }
 

@@ -13,6 +13,7 @@ use pontoon_store::model::state::State;
 use tonic::{Request, Response, Status};
 
 use crate::daemon::Daemon;
+use crate::dns;
 use crate::dns::TTL;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::objects;
@@ -33,7 +34,7 @@ impl NameService for NameQueries {
         let query = name.trim_end_matches('.').to_ascii_lowercase();
         let services = member.local_endpoints.services.facts();
 
-        self.0.names.with_facts(&member, |facts, ended| {
+        dns::with_facts(&member, |facts, ended| {
             let state = basis.state(&member);
             let network = objects::find_network(&state, &network)?;
             let directory = Directory::of_network(&state, network, ended).with(facts).with_services(&services);

@@ -13,6 +13,7 @@ use pontoon_store::model::state::State;
 use super::micros;
 use crate::daemon::Daemon;
 use crate::diagnosis::blocking;
+use crate::dns;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::cluster_view::with_cluster_view;
@@ -30,7 +31,7 @@ pub(super) async fn ping(daemon: &Daemon, request: v1::PingRequest) -> Result<v1
 
     // The local state is enough, except on an observer.
     let basis = member.read(Some(v1::ReadOptions { stale: !member.store().observes() }), ReadExtent::Endpoints).await;
-    let PingPlan { mut response, node, sender, tunnel } = daemon.names.with_facts(&member, |facts, ended| {
+    let PingPlan { mut response, node, sender, tunnel } = dns::with_facts(&member, |facts, ended| {
         let state = basis.state(&member);
         let network = match request.network.as_str() {
             "" => None,

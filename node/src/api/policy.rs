@@ -228,8 +228,11 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     let read = v1::ReadOptions { stale: member.store().live_leader().is_none() };
     let basis = member.read_services(Some(read)).await;
     let facts = member.local_endpoints.services.facts();
-    let (suggestions, left_out) =
-        suggestions(&Policy::of(&basis.state(&member), &network, &facts, &BTreeSet::new()), &drops);
+    let details = member.local_endpoints.details();
+    let state = basis.state(&member);
+
+    let policy = Policy::of(&state, &network, &facts, &BTreeSet::new()).with_all_labels(&details);
+    let (suggestions, left_out) = suggestions(&policy, &drops);
     if left_out > 0 {
         let reason = "a container is unknown, or the protocol needs --port all";
         warnings.push(format!("no rule is suggested for {left_out} of the refusals: {reason}"));

@@ -6,8 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::v1;
-use pontoon_rules::containers::facts::running_containers;
-use pontoon_rules::containers::workloads::reports;
+use pontoon_rules::containers::workloads;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::features::policy::Policy;
 use pontoon_store::model::id::{EndpointId, NetworkId};
@@ -63,7 +62,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     }
 
     if request.index > 0 {
-        catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
+        catch_up(&member, LogIndex(request.index), &mut answer).await?;
     }
 
     if request.drops_of > 0 {
@@ -133,19 +132,14 @@ pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1
 
 /// Waits until this host has reported its labels, and its kernel has the state of `index`. Adds the reached index and
 /// the problems of the host to the answer.
-async fn catch_up(
-    daemon: &Daemon,
-    member: &Member,
-    index: LogIndex,
-    answer: &mut v1::InquireResponse,
-) -> Result<(), DaemonError> {
+async fn catch_up(member: &Member, index: LogIndex, answer: &mut v1::InquireResponse) -> Result<(), DaemonError> {
     if member.replica().applied_index < index {
         member.refresh().await?;
     }
 
-    let running = daemon.names.observations().borrow().as_deref().map(running_containers).unwrap_or_default();
+    let details = member.local_endpoints.details();
     let is_reported = || {
-        let (unreported, _) = reports(&member.replica(), member.node(), &running);
+        let (unreported, _) = workloads::changes(&member.replica(), member.node(), &details);
         unreported.is_empty()
     };
     // The labels of a container that stops meanwhile are never reported.
@@ -172,7 +166,9 @@ fn add_drops(member: &Member, network: NetworkId, answer: &mut v1::InquireRespon
     let view = member.view();
     let Some(network) = view.networks.get(&network) else { return };
 
-    let (listed, is_truncated) = drops.log.list(&Policy::of(&view, network, &facts, &BTreeSet::new()), wall_clock());
+    let details = member.local_endpoints.details();
+    let policy = Policy::of(&view, network, &facts, &BTreeSet::new()).with_all_labels(&details);
+    let (listed, is_truncated) = drops.log.list(&policy, wall_clock());
     answer.drops = listed;
     if is_truncated || drops.is_full {
         answer.problems.push(TOO_MANY_DROPS.to_owned());

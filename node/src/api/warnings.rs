@@ -24,7 +24,8 @@ use crate::member::{Member, cluster_view, rollback};
 use crate::reconcile::DataPlaneStatus;
 
 /// Background tasks whose work is to write to the log or to the disk.
-const WRITING_TASKS: [&str; 7] = ["collect", "containers", "discovery", "ipv6", "report", "services", "sharing"];
+const WRITING_TASKS: [&str; 8] =
+    ["collect", "containers", "discovery", "ipv6", "labels", "report", "services", "sharing"];
 
 /// Kinds of warnings that `pontoon service ls` shows too.
 const ABOUT_SERVICES: [Code; 9] = [

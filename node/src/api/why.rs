@@ -26,6 +26,7 @@ use tonic::{Code, Request, Response, Status};
 
 use super::address::{Holders, ask_holders};
 use crate::daemon::Daemon;
+use crate::dns;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::monitors::hosts;
@@ -104,7 +105,7 @@ impl Investigation {
     fn with_facts<T>(&self, decide: impl FnOnce(&ClusterFacts<'_>) -> T) -> T {
         let services = self.member.local_endpoints.services.facts();
 
-        self.daemon.names.with_facts(&self.member, |names, ended| {
+        dns::with_facts(&self.member, |names, ended| {
             let state = &*self.basis.state(&self.member);
             decide(&ClusterFacts { state, names, services: &services, ended, holders: &self.holders })
         })

@@ -99,7 +99,7 @@ fn sites(daemon: &Daemon, member: &Member, request: &TraceRequest) -> Vec<TraceS
     }
 
     for &endpoint in request.endpoints.iter().take(MAX_PAIRS + 1) {
-        if let Some(container) = running(daemon, member, EndpointId(endpoint)) {
+        if let Some(container) = running(member, EndpointId(endpoint)) {
             sites.push(TraceSite { endpoint, site: Site::Container(container.sandbox) });
         }
     }
@@ -169,7 +169,7 @@ pub(crate) async fn send(daemon: &Daemon, member: &Member, question: ProbeQuesti
     let (sandbox, user) = match question.endpoint {
         HOST => (Sandbox::host(), User::default()),
         id => {
-            let container = running(daemon, member, EndpointId(id)).ok_or("the container does not run")?;
+            let container = running(member, EndpointId(id)).ok_or("the container does not run")?;
             let user = user_of(process(daemon, &container.endpoint).await.as_ref(), &container.sandbox);
             (container.sandbox, user)
         }

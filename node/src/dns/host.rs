@@ -25,7 +25,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::answer::{Reaction, RoundRobin, Transport, answer, find, read, refusal};
 use super::serve::{receive, write};
-use super::{RECOVERY_TIMEOUT, RETRY_DELAY, Resolver, wait_for_replica};
+use super::{RECOVERY_TIMEOUT, RETRY_DELAY, wait_for_replica, with_facts};
 use crate::member::Member;
 use crate::periodic::PERIOD;
 
@@ -94,12 +94,7 @@ struct ServedZone {
 }
 
 /// Keeps a listener for each zone. Reads the zones after each change of `rounds`.
-pub(crate) async fn run<T>(
-    member: &Arc<Member>,
-    resolver: &Arc<Resolver>,
-    names: &KernelNames,
-    mut rounds: watch::Receiver<T>,
-) {
+pub(crate) async fn run<T>(member: &Arc<Member>, names: &KernelNames, mut rounds: watch::Receiver<T>) {
     let mut served_zones = BTreeMap::<Zone, ServedZone>::new();
     while rounds.changed().await.is_ok() {
         let wanted = zones(member, names);
@@ -114,12 +109,8 @@ pub(crate) async fn run<T>(
             let index = if_nametoindex(zone.ifname.as_str()).ok();
 
             if served.listener.is_none() {
-                let listener = ZoneListener {
-                    member: member.clone(),
-                    resolver: resolver.clone(),
-                    zone: zone.clone(),
-                    round_robin: RoundRobin::default(),
-                };
+                let listener =
+                    ZoneListener { member: member.clone(), zone: zone.clone(), round_robin: RoundRobin::default() };
                 match listener.start() {
                     Ok(listener) => served.listener = Some(listener),
                     Err(error) => notes.push(format!(
@@ -143,7 +134,6 @@ pub(crate) async fn run<T>(
 /// Answers the queries for one zone.
 struct ZoneListener {
     member: Arc<Member>,
-    resolver: Arc<Resolver>,
     zone: Zone,
     round_robin: RoundRobin,
 }
@@ -212,7 +202,7 @@ impl ZoneListener {
         };
 
         let services = self.member.local_endpoints.services.facts();
-        let found = self.resolver.with_facts(&self.member, |own, ended| {
+        let found = with_facts(&self.member, |own, ended| {
             let state = self.member.view();
             let directory = Directory::of_network(&state, state.networks.get(&self.zone.network)?, ended);
             find(&query, &directory.with(own).with_services(&services), &self.round_robin)

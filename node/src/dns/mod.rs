@@ -1,6 +1,5 @@
 //! DNS for containers across hosts. The queries that containers send to Docker's resolver are redirected to this
-//! daemon. The daemon answers from the replicated state and from the report of its own engine, and forwards other
-//! queries to Docker's resolver.
+//! daemon. The daemon answers from the view, and forwards other queries to Docker's resolver.
 //!
 //! - `answer`: parses queries and builds responses; `pontoon_rules::features::dns` finds the endpoints
 //! - `serve`: sockets of one container
@@ -24,8 +23,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_rules::containers::seen::Observation;
-use pontoon_rules::features::dns::{LocalNames, OwnFacts, namespaces};
+use pontoon_rules::features::dns::{OwnFacts, namespaces};
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::State;
@@ -34,7 +32,7 @@ use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep};
 use tracing::{debug, info, warn};
 
 pub(crate) use answer::TTL;
@@ -73,10 +71,6 @@ const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 pub(crate) struct Resolver {
     /// Counters.
     pub(crate) counts: Counts,
-    /// Latest observation of the engine.
-    observed: watch::Sender<Option<Arc<Observation>>>,
-    /// Names of the engine's containers, from `observed`.
-    local: watch::Sender<Arc<LocalNames>>,
     /// Time until which queries are answered without a test of the local replica's age; `None` during that test.
     recent_until: watch::Sender<Option<Instant>>,
     /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
@@ -87,38 +81,6 @@ impl Resolver {
     /// Makes the next check cover all containers.
     pub(crate) fn engine_has_started(&self) {
         self.has_new_ports.store(true, Ordering::Relaxed);
-    }
-
-    /// Stores an observation of the engine. Each receiver then works through all containers, so only a change of the
-    /// networks or of the running containers wakes the receivers.
-    pub(crate) fn observed(&self, observation: Arc<Observation>) {
-        self.observed.send_if_modified(|latest| {
-            let previous = latest.replace(observation.clone());
-            previous.is_none_or(|previous| !previous.has_same_running(&observation))
-        });
-    }
-
-    /// Subscribes to the observations of the engine.
-    pub(crate) fn observations(&self) -> watch::Receiver<Option<Arc<Observation>>> {
-        self.observed.subscribe()
-    }
-
-    /// Calls `read` with the facts that take precedence over the cluster's state, and with the ended endpoints.
-    pub(crate) fn with_facts<R>(
-        &self,
-        member: &Member,
-        read: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R,
-    ) -> R {
-        let local = self.local.borrow().clone();
-        let dead = member.paths().dead_hosts();
-
-        read(OwnFacts { local: &local, rebound: &BTreeMap::new(), dead: &dead }, &member.ended())
-    }
-
-    /// Gives all names back to Docker at once. Call this after the member has stopped.
-    pub(crate) fn give_back(&self) {
-        self.observed.send_replace(None);
-        Program::unpin_others(std::iter::empty());
     }
 
     /// Waits until queries can be answered. After a start or a pause of the daemon, the local replica can be outdated:
@@ -150,11 +112,17 @@ impl Resolver {
             sleep_until(Cadence::default().after(PAUSE_THRESHOLD / 2)).await;
         }
     }
+}
 
-    /// Waits until the engine has reported the container with this namespace and these endpoints, or until `until`.
-    async fn wait_known(&self, netns: &str, endpoints: &BTreeSet<EndpointId>, until: Instant) {
-        let _ = timeout_at(until, self.local.subscribe().wait_for(|local| local.knows(netns, endpoints))).await;
-    }
+/// Calls `read` with the dead hosts and the ended endpoints, which the view lacks.
+pub(crate) fn with_facts<R>(member: &Member, read: impl FnOnce(OwnFacts<'_>, &BTreeSet<EndpointId>) -> R) -> R {
+    let dead = member.paths().dead_hosts();
+    read(OwnFacts::with_dead(&dead), &member.ended())
+}
+
+/// Gives all names back to Docker at once. Call this after the member has stopped.
+pub(crate) fn give_back() {
+    Program::unpin_others(std::iter::empty());
 }
 
 /// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
@@ -167,11 +135,8 @@ fn clients<'a>(
     ended: &BTreeSet<EndpointId>,
     me: NodeId,
     joined: &'a BTreeMap<EndpointId, String>,
-    local: &'a LocalNames,
 ) -> Vec<(EndpointId, &'a str)> {
-    let running = namespaces(view, me).chain(local.placed(view));
-
-    let mut clients: Vec<_> = running.filter(|(id, _)| !ended.contains(id)).collect();
+    let mut clients: Vec<_> = namespaces(view, me).filter(|(id, _)| !ended.contains(id)).collect();
     clients.extend(joined.iter().map(|(id, netns)| (*id, netns.as_str())));
     clients.sort_unstable();
     clients.dedup();
@@ -273,26 +238,18 @@ struct UnservedNamespace {
 }
 
 impl ServedContainers {
-    /// Follows the cluster's state and the engine.
+    /// Follows the view, and the starting containers.
     async fn keep_up(&mut self, task: Task) {
         let member = self.member.clone();
-        let names = self.names.clone();
         let mut applied = member.changes();
-        let mut observed = names.observed.subscribe();
         let mut check = spawn_check(Vec::new());
         let mut sweep_due = Some(Instant::now() + Program::HOLD);
-        let mut has_new_observation = true;
         let mut only_retries = false;
 
         loop {
             // A round of retries does not follow the state, so a change must still cause the next round.
             if !only_retries {
                 applied.borrow_and_update();
-            }
-            if has_new_observation || names.local.borrow().is_behind(&member.view()) {
-                let observation = observed.borrow_and_update().clone();
-                let local = observation.map(|seen| LocalNames::new(&member.view(), member.node(), &seen));
-                names.local.send_replace(Arc::new(local.unwrap_or_default()));
             }
 
             task.begin();
@@ -302,11 +259,9 @@ impl ServedContainers {
             self.serve_missing().await;
             task.end(self.problem());
 
-            has_new_observation = false;
             only_retries = false;
             tokio::select! {
                 () = after_changes(applied.clone()) => {}
-                _ = observed.changed() => has_new_observation = true,
                 () = member.local_endpoints.placed() => {}
                 () = sleep_until(Cadence::default().after(self.retry_delay())), if !self.missing.is_empty() => {
                     only_retries = true;
@@ -367,11 +322,10 @@ impl ServedContainers {
 
     /// Updates `wanted`, and returns whether it has changed.
     fn update_wanted(&mut self) -> bool {
-        let local = self.names.local.borrow().clone();
         let (view, ended) = self.member.view_with_ended();
         let joined = self.member.local_endpoints.joined(&view);
 
-        let clients = clients(&view, &ended, self.member.node(), &joined, &local);
+        let clients = clients(&view, &ended, self.member.node(), &joined);
         if self.clients.iter().map(|(id, netns)| (*id, netns.as_str())).eq(clients.iter().copied()) {
             return false;
         }
@@ -447,7 +401,7 @@ impl ServedContainers {
         let Some(redirection) = redirection? else { return Ok(None) };
         let endpoints = self.wanted.get(netns).cloned().unwrap_or_default();
 
-        ServedContainer::serve(self.member.clone(), self.names.clone(), netns.to_owned(), endpoints, redirection)
+        ServedContainer::serve(self.member.clone(), self.names.clone(), endpoints, redirection)
             .map(Some)
             .map_err(|source| redirect_error(netns, source))
     }

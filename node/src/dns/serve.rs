@@ -9,21 +9,22 @@ use std::time::Duration;
 use hickory_proto::rr::RData;
 use parking_lot::RwLock;
 use pontoon_rules::dataplane::object::Scope;
-use pontoon_rules::features::dns::{Directory, aliases, awaits_name};
+use pontoon_rules::features::dns::{Directory, aliases, awaits_name, is_known};
 use pontoon_store::model::id::{EndpointId, ServiceId};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::Resolver;
 use super::answer::{Query, Reaction, RoundRobin, Transport, answer, failure, find, for_addresses, is_of_engine, read};
 use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
+use super::{Resolver, with_facts};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
+use crate::periodic::changed;
 use crate::reconcile::DataPlaneStatus;
 
 /// Maximum length of a message, in bytes (RFC 1035, section 4.2.2). A datagram has the same limit.
@@ -60,8 +61,6 @@ pub(super) struct ServedContainer {
 #[derive(Debug)]
 struct ContainerDns {
     member: Arc<Member>,
-    /// File of the container's network namespace.
-    netns: String,
     endpoints: RwLock<ClientEndpoints>,
     round_robin: RoundRobin,
     /// Permit for a lookup. A single permit keeps one container from using more than one core.
@@ -108,11 +107,10 @@ impl QueriedService {
 }
 
 impl ServedContainer {
-    /// Starts the DNS service of the container with this namespace and these endpoints.
+    /// Starts the DNS service of the container with these endpoints.
     pub(super) fn serve(
         member: Arc<Member>,
         names: Arc<Resolver>,
-        netns: String,
         endpoints: BTreeSet<EndpointId>,
         redirection: Redirection,
     ) -> io::Result<Self> {
@@ -120,7 +118,6 @@ impl ServedContainer {
         let tcp = TcpListener::from_std(tcp)?;
         let dns = Arc::new(ContainerDns {
             member,
-            netns,
             endpoints: RwLock::new(ClientEndpoints { ids: endpoints, changed: Instant::now() }),
             round_robin: RoundRobin::default(),
             lookup_permit: Semaphore::new(1),
@@ -161,7 +158,7 @@ impl ContainerDns {
         };
 
         self.names.wait_recent().await;
-        let ClientEndpoints { ids: endpoints, changed } = self.endpoints.read().clone();
+        let ClientEndpoints { ids: endpoints, changed: since } = self.endpoints.read().clone();
         if let Some(address) = query.address() {
             self.wait_named(&endpoints, address).await;
         }
@@ -173,7 +170,7 @@ impl ContainerDns {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
             let has_network = || aliases(&self.member.view(), &endpoints, name).len() > endpoints.len();
             if lookup.records.is_some() || !name.contains('.') || has_network() {
-                self.names.wait_known(&self.netns, &endpoints, changed + REPORT_TIMEOUT).await;
+                let _ = timeout_at(since + REPORT_TIMEOUT, self.wait_known(&endpoints)).await;
                 lookup = self.look_up(&query, &endpoints);
             }
 
@@ -193,6 +190,26 @@ impl ContainerDns {
         }
 
         lookup.records.map(|records| answer(&query, transport, records))
+    }
+
+    /// Waits until the rows and the details have the container with these endpoints.
+    async fn wait_known(&self, endpoints: &BTreeSet<EndpointId>) {
+        let mut rows = self.member.changes();
+        let mut details = self.member.local_endpoints.details.subscribe();
+
+        loop {
+            rows.borrow_and_update();
+            let latest = details.borrow_and_update().clone();
+            if is_known(&self.member.view(), &latest, endpoints) {
+                return;
+            }
+
+            tokio::select! {
+                () = changed(&mut rows) => {}
+                // The member has the sender.
+                _ = details.changed() => {}
+            }
+        }
     }
 
     /// Waits for the name of a container that starts on another host. Its address arrives one report earlier, and a
@@ -217,12 +234,14 @@ impl ContainerDns {
     /// Looks up a query in the present state, for the container with these endpoints.
     fn look_up(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> NameLookup {
         let services = self.member.local_endpoints.services.facts();
-        self.names.with_facts(&self.member, |own, ended| {
+        let details = self.member.local_endpoints.details();
+
+        with_facts(&self.member, |own, ended| {
             let state = self.member.view();
-            let is_client_known = own.local.knows(&self.netns, endpoints);
+            let is_client_known = is_known(&state, &details, endpoints);
             let mut directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
             if is_client_known {
-                directory = directory.asked_in(&self.netns);
+                directory = directory.with_details(&details);
             }
 
             let service = match query.name().and_then(|name| directory.service(name)) {

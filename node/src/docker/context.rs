@@ -26,7 +26,7 @@ pub(crate) struct EngineSync {
     pub(crate) names: KernelNames,
     /// Facts about the engine that the cluster's state does not have.
     pub(crate) facts: Arc<EngineFacts>,
-    /// DNS service, which needs the names of the containers.
+    /// DNS service, which must learn of a restart of the engine.
     pub(crate) resolver: Arc<Resolver>,
     /// Task that the loop reports its runs to.
     pub(crate) task: Task,

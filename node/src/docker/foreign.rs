@@ -4,18 +4,16 @@
 //! do not show all of them: an overlay of Swarm or Consul, or a macvlan network, has no route.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::mem;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use parking_lot::Mutex;
 use pontoon_proto::v1::RunningEngine;
-use pontoon_rules::containers::seen::{Observation, SeenEngine, SeenNetwork};
+use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::dataplane::observed::{ENGINE_NETWORK, HostFacts};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::object::HostRoute;
 use pontoon_store::model::state::State;
-use tokio::sync::watch;
 use tokio::time::timeout;
 
 use super::engine::Engine;
@@ -34,67 +32,38 @@ pub(crate) async fn list_networks(daemon: &Daemon) -> Option<RunningEngine> {
     // A starting engine accepts connections long before its first answer.
     let Ok(listed) = timeout(LIST_TIMEOUT, list).await else { return Some(RunningEngine::default()) };
     let networks = listed.ok()?.networks;
-    *daemon.foreign_subnets.lock() = of_other_drivers(&networks);
+    *daemon.engine.foreign_subnets.lock() = of_other_drivers(&networks);
 
     let foreign = networks.into_iter().filter(|network| !network.ours);
     Some(RunningEngine { foreign_networks: foreign.map(|network| network.name).collect() })
 }
 
-/// Source of the foreign subnets in the reports of this host.
-pub(crate) struct ForeignSubnets {
-    /// Subnets of the engine's networks with other drivers.
-    of_other_drivers: Arc<Mutex<BTreeSet<IpNet>>>,
-    /// Results of the sync loop's scans.
-    observations: watch::Receiver<Option<Arc<Observation>>>,
-    engine: Arc<EngineFacts>,
+/// Records the subnets of a changed list of networks, and causes a report of the host if they are new.
+pub(super) fn record(engine: &EngineFacts, member: &Member, networks: &[SeenNetwork]) {
+    let subnets = of_other_drivers(networks);
+    let before = mem::replace(&mut *engine.foreign_subnets.lock(), subnets.clone());
+
+    if before != subnets {
+        member.reconciler.mark(Mark::Host);
+    }
 }
 
-impl ForeignSubnets {
-    /// Returns the source for a daemon.
-    pub(crate) fn of(daemon: &Daemon) -> Self {
-        Self {
-            of_other_drivers: daemon.foreign_subnets.clone(),
-            observations: daemon.names.observations(),
-            engine: daemon.engine.clone(),
-        }
+/// Adds the engine's foreign subnets and pools to the routes of the host. Returns name and version of the engine.
+pub(crate) fn describe(engine: &EngineFacts, member: &Member, facts: &mut HostFacts) -> String {
+    let mut subnets = engine.foreign_subnets.lock().clone();
+    let observed = engine.observed.lock().clone();
+    if let Some(observed) = observed {
+        subnets.extend(of_earlier_clusters(&member.replica(), &observed.seen));
     }
 
-    /// Records the subnets whenever the sync loop sees a change, and causes a report of the host.
-    pub(crate) async fn follow(mut self, member: Arc<Member>) {
-        let mut networks = Vec::new();
-        self.observations.mark_changed();
-
-        while let Some(Ok(())) = member.unless_stopped(self.observations.changed()).await {
-            // A scan of containers repeats an earlier list of networks, which can be older than the list of `list_networks`.
-            let observed = self.observations.borrow_and_update().clone();
-            let Some(observed) = observed.filter(|observed| observed.seen.networks != networks) else { continue };
-            networks.clone_from(&observed.seen.networks);
-
-            let subnets = of_other_drivers(&networks);
-            if *self.of_other_drivers.lock() != subnets {
-                *self.of_other_drivers.lock() = subnets;
-                member.reconciler.mark(Mark::Host);
-            }
-        }
+    // The subnet of a bridge is a route already.
+    for route in &facts.routes {
+        subnets.remove(&route.destination);
     }
 
-    /// Adds the engine's foreign subnets and pools to the routes of the host. Returns name and version of the engine.
-    pub(crate) fn describe(&self, member: &Member, facts: &mut HostFacts) -> String {
-        let mut subnets = self.of_other_drivers.lock().clone();
-        let observed = self.observations.borrow().clone();
-        if let Some(observed) = observed {
-            subnets.extend(of_earlier_clusters(&member.replica(), &observed.seen));
-        }
-
-        // The subnet of a bridge is a route already.
-        for route in &facts.routes {
-            subnets.remove(&route.destination);
-        }
-
-        let route = |destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() };
-        facts.routes.extend(subnets.into_iter().map(route));
-        self.engine.describe(facts)
-    }
+    let route = |destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() };
+    facts.routes.extend(subnets.into_iter().map(route));
+    engine.describe(facts)
 }
 
 fn of_other_drivers(networks: &[SeenNetwork]) -> BTreeSet<IpNet> {

@@ -84,7 +84,7 @@ impl Joining<'_> {
     }
 
     async fn write(&self, container: RunningContainer) -> Result<(), String> {
-        // The task for services shows the warnings, once the container runs.
+        // The task that writes the labels shows the warnings, once the container runs.
         let workload = workload_of(&self.member.view(), self.endpoint, &container);
         let RunningContainer { id, name, aliases, .. } = container;
 

@@ -21,10 +21,9 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
-use super::foreign::ForeignSubnets;
 use super::start::Starting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, handles};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, foreign, handles};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
@@ -154,7 +153,7 @@ pub(crate) async fn report_host(daemon: &Daemon, member: &Member) -> Result<(), 
     update_routes(daemon, member).await?;
 
     let mut facts = member.reconciler.status().borrow().facts.clone();
-    let engine = ForeignSubnets::of(daemon).describe(member, &mut facts);
+    let engine = foreign::describe(&daemon.engine, member, &mut facts);
     report::report(member, &facts, &engine, daemon.config.egress_subnet).await
 }
 

@@ -1,5 +1,5 @@
-//! Scans the engine after its events, and at regular intervals. A scan never waits for the cluster, so the names of
-//! local containers are current also without a majority.
+//! Scans the engine after its events, and at regular intervals. A scan never waits for the cluster. The sync loop
+//! writes its result into the rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -13,7 +13,7 @@ use jiff::Timestamp;
 use pontoon_rules::containers::compose::renamed_predecessor;
 use pontoon_rules::containers::seen::{Observation, SeenEngine};
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::{has_lost_health, is_name};
+use pontoon_rules::engine::{detail_changes, has_lost_health, is_name};
 use pontoon_store::model::container::Health;
 use pontoon_store::model::state::State;
 use tokio::sync::{Mutex, Notify, watch};
@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
+use super::foreign;
 use super::ignored::IgnoredSettings;
 use super::inventory::InventoryKeeper;
 use super::listed::Event;
@@ -31,7 +32,7 @@ pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 /// Delay after an event to collect further events.
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(15);
 /// Delay of the warnings about ignored settings after a scan. Containers that end within this time need no inspection.
-const NOTES_DELAY: Duration = Duration::from_secs(1);
+const WARNING_DELAY: Duration = Duration::from_secs(1);
 
 /// Result of the latest scan.
 #[derive(Debug, Clone)]
@@ -101,7 +102,7 @@ impl<'a> EngineWatcher<'a> {
         self.keep_health(&mut observed.seen).await;
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
 
-        self.sync.resolver.observed(observed.clone());
+        self.publish(&before.observed, &observed);
         self.inventory.scanned(&observed, &scope);
         let containers = &observed.seen.containers;
         let is_stopped = |id: &str| containers.iter().any(|container| container.id == id && container.stopped);
@@ -110,6 +111,26 @@ impl<'a> EngineWatcher<'a> {
         let last_full = if scope == ScanScope::Everything { begun } else { before.last_full };
         self.latest.send_replace(Scan { observed, last_full, runs });
         Ok(())
+    }
+
+    /// Passes on the parts of a scan that are not for the rows.
+    fn publish(&self, before: &Observation, now: &Arc<Observation>) {
+        let EngineSync { facts, member, .. } = self.sync;
+        *facts.observed.lock() = Some(now.clone());
+
+        // A scan of containers repeats an earlier list of networks, which can be older than that of an inquiry.
+        if before.seen.networks != now.seen.networks {
+            foreign::record(facts, member, &now.seen.networks);
+        }
+
+        member.local_endpoints.details.send_if_modified(|details| {
+            let changes = detail_changes(details, before, now);
+            let is_news = !changes.is_empty() || !details.has_answered();
+            if is_news {
+                Arc::make_mut(details).apply(changes);
+            }
+            is_news
+        });
     }
 
     /// Returns the engine's ids of the cluster's networks, according to the state.
@@ -123,8 +144,8 @@ impl<'a> EngineWatcher<'a> {
     /// Keeps containers healthy through a restart of the engine, until a check fails.
     async fn keep_health(&self, seen: &mut SeenEngine) {
         let member = &self.sync.member;
-        // Unlike this watcher, the resolver also has the last scan of the previous connection.
-        let last = self.sync.resolver.observations().borrow().clone().unwrap_or_default();
+        // Unlike this watcher, the facts also have the last scan of the previous connection.
+        let last = self.sync.facts.observed.lock().clone().unwrap_or_default();
 
         for container in &mut seen.containers {
             if !has_lost_health(container, &last.seen, &member.view(), member.node()) {
@@ -157,7 +178,7 @@ impl<'a> EngineWatcher<'a> {
         let mut ignored = IgnoredSettings::default();
 
         loop {
-            sleep(NOTES_DELAY).await;
+            sleep(WARNING_DELAY).await;
             let observed = scans.borrow_and_update().observed.clone();
             let warnings = ignored.warnings(self.engine, &observed).await;
             self.sync.member.warnings.set_texts(Code::SettingIgnored, warnings);

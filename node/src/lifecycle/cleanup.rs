@@ -2,6 +2,7 @@
 
 use super::clean_up;
 use crate::daemon::Daemon;
+use crate::dns;
 use crate::docker;
 use crate::error::DaemonError;
 use crate::identity::DataDir;
@@ -25,7 +26,8 @@ pub(super) async fn clean_host(
     // networks of the cluster, and no loop creates the networks again. Record the departure in the data folder last: an
     // interrupted `leave` can then be repeated.
     if let Some(docker) = &daemon.config.docker {
-        daemon.names.give_back();
+        dns::give_back();
+        daemon.engine.observed.lock().take();
         warnings.extend(docker::clean_up(&docker.socket, networks).await);
     }
     data.leave(!leftovers.is_empty())?;

@@ -22,6 +22,7 @@ use tracing::{info, warn};
 
 use super::{backup, clean_up};
 use crate::daemon::Daemon;
+use crate::dns;
 use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
 use crate::identity::DataDir;
@@ -97,7 +98,8 @@ pub(super) async fn depart(
     if let Some(linux) = member.stop().await {
         clean_up(linux).await;
     }
-    daemon.names.give_back();
+    dns::give_back();
+    daemon.engine.observed.lock().take();
 
     info!(cluster = %member.cluster(), "leaving the cluster from before a recovery");
     Ok(data.leave(false)?)

@@ -13,15 +13,14 @@ use parking_lot::Mutex;
 use pontoon_proto::v1::{Event, HistoryQuery};
 use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::cluster::path_table::Probes;
-use pontoon_rules::containers::facts::{ContainerFacts, running_containers};
-use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::diagnosis::events::{Exits, PathResults, RepairCount, Situation, Tracker, is_tracked, of_disk};
 use pontoon_store::DiskLevel;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::rt::wall_clock;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 use tracing::debug;
@@ -77,17 +76,17 @@ impl Events {
     }
 }
 
-/// Records events until the member stops. `observed`: the latest observation of the engine.
-pub(crate) async fn run(member: Arc<Member>, observed: watch::Receiver<Option<Arc<Observation>>>, path: PathBuf) {
+/// Records events until the member stops.
+pub(crate) async fn run(member: Arc<Member>, path: PathBuf) {
     let file = EventFile::new(path);
     let earlier = file.read();
     member.events.history.lock().restore(earlier);
 
-    tokio::join!(member.unless_stopped(record(&member, observed)), save(&member, file));
+    tokio::join!(member.unless_stopped(record(&member)), save(&member, file));
 }
 
-/// Checks for new events after each change of the view or of the engine, and on request. Never returns.
-async fn record(member: &Member, mut observed: watch::Receiver<Option<Arc<Observation>>>) {
+/// Checks for new events after each change of the view, and on request. Never returns.
+async fn record(member: &Member) {
     let mut applied = member.changes();
     let mut recorder = Recorder::default();
 
@@ -96,21 +95,14 @@ async fn record(member: &Member, mut observed: watch::Receiver<Option<Arc<Observ
         changed(&mut applied).await;
     }
     recorder.facts.node = Some(member.node());
-    observed.mark_changed();
 
     loop {
         applied.borrow_and_update();
-        let has_engine_news = observed.has_changed().unwrap_or(false);
-        if has_engine_news {
-            recorder.facts.containers = observed.borrow_and_update().as_deref().map(running_containers);
-        }
-        recorder.check(member, has_engine_news);
+        recorder.check(member);
 
         tokio::select! {
             () = member.events.due.notified() => continue,
             () = changed(&mut applied) => {}
-            // The wait marks the observation as seen, but the next iteration must still find the change.
-            Ok(()) = observed.changed() => observed.mark_changed(),
         }
         sleep(COALESCE_DELAY).await;
     }
@@ -155,7 +147,7 @@ struct Recorder {
 
 impl Recorder {
     /// Adds the events since the previous check to the history.
-    fn check(&mut self, member: &Member, has_engine_news: bool) {
+    fn check(&mut self, member: &Member) {
         let outages = member.paths().outages();
         let dead = outages.iter().filter(|(_, outage)| **outage == Outage::HostDown);
         self.facts.dead = Arc::new(dead.map(|(id, _)| *id).collect());
@@ -168,8 +160,8 @@ impl Recorder {
 
         // The view comes last: `follow_disk` locks the state too, and a thread must not lock the state twice.
         let (view, stopped) = member.view_with_ended();
-        let has_local_news = has_engine_news || stopped != self.stopped;
-        let changed = self.changed_objects(member, &view, has_local_news);
+        let has_new_ends = stopped != self.stopped;
+        let changed = self.changed_objects(member, &view, has_new_ends);
         self.index = view.applied_index;
         self.stopped = stopped;
 
@@ -195,8 +187,8 @@ impl Recorder {
     }
 
     /// Returns the objects that may have changed since the previous check; `None` if the store has lost the changes.
-    /// With `has_local_news`, all endpoints of this node count as changed.
-    fn changed_objects(&mut self, member: &Member, state: &State, has_local_news: bool) -> Option<BTreeSet<ObjectKey>> {
+    /// With `has_new_ends`, all endpoints of this node count as changed.
+    fn changed_objects(&mut self, member: &Member, state: &State, has_new_ends: bool) -> Option<BTreeSet<ObjectKey>> {
         // The log does not show when an object enters or leaves the overlay.
         let mut overlaid = mem::replace(&mut self.overlaid, member.containers.overlaid());
         overlaid.extend(&self.overlaid);
@@ -205,7 +197,7 @@ impl Recorder {
         let in_log = batches.iter().flat_map(|batch| &batch.objects).map(|(key, _)| *key);
         let mut changed: BTreeSet<ObjectKey> = in_log.chain(overlaid).filter(is_tracked).collect();
 
-        if has_local_news {
+        if has_new_ends {
             changed.extend(state.endpoints_of_node(member.node()).map(|endpoint| ObjectKey::Endpoint(endpoint.id)));
         }
         Some(changed)

@@ -157,11 +157,12 @@ impl<K: Kernel> PassState<K> {
 
         let marks = mem::take(&mut self.marks);
         let has_moved = self.vtep.replace(vtep) != Some(vtep);
-        let facts = if has_moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
+        let mut facts = if has_moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
             self.kernel.facts(Some(vtep)).map_err(read_error)?
         } else {
             self.status.facts.clone()
         };
+        facts.awaits_engine &= !source.has_engine_answered();
 
         let inputs = self.derive_inputs(source, me, &facts).ok_or(PassError::NoMember)?;
         let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(read_error)?;

@@ -77,6 +77,11 @@ pub trait StateSource: Send + Sync + 'static {
         Arc::default()
     }
 
+    /// Returns whether the host's engine has answered. A change needs a pass for [`Mark::Host`].
+    fn has_engine_answered(&self) -> bool {
+        false
+    }
+
     /// Returns this node's choices for the paths of the tunnels. A change of the choices needs a requested pass.
     fn path_choices(&self) -> Arc<PathChoices> {
         Arc::default()

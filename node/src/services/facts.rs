@@ -3,12 +3,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_rules::containers::facts::{ContainerFacts, running_containers};
-use pontoon_rules::containers::labels::values::ContainerLabels;
-use pontoon_rules::containers::seen::Observation;
-use pontoon_rules::containers::volumes::DATA_LABEL;
+use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_store::model::id::EndpointId;
-use pontoon_store::model::object::{Endpoint, Network, Sandbox};
+use pontoon_store::model::object::{Network, Sandbox};
 use pontoon_store::model::port::Port;
 use pontoon_store::model::state::State;
 use tokio::sync::watch;
@@ -16,7 +13,6 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep};
 
 use super::ports::{self, Ports};
-use crate::dns::Resolver;
 use crate::kernel;
 use crate::member::Member;
 use crate::periodic::changed;
@@ -33,15 +29,11 @@ const START_TIMEOUT: Duration = Duration::from_secs(10);
 pub(super) type Round = Option<BTreeMap<Port, bool>>;
 
 /// Gathers the facts forever, and sends the result of each round.
-pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sender<Round>) {
+pub(super) async fn run(member: &Member, rounds: watch::Sender<Round>) {
     let mut applied = member.changes();
-    let mut observed = resolver.observations();
     let mut ports = Ports::default();
     let mut starting = Starting::default();
     let mut was_needed = true;
-    let mut has_labels = false;
-    // `has_labels` must also reflect an observation from before this task.
-    observed.mark_changed();
 
     loop {
         applied.borrow_and_update();
@@ -50,7 +42,7 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         {
             let state = member.view();
             has_objects = has_objects_with_rules(&state);
-            is_needed = has_labels || has_objects || !state.workloads.is_empty();
+            is_needed = has_objects || !state.workloads.is_empty();
         }
 
         // Names need these facts also without a service.
@@ -62,10 +54,9 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
             let held = ports.hold(wanted);
             let taken = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
 
-            let containers = observed.borrow().as_deref().map(running_containers);
             let dead = member.paths().dead_hosts();
-            let mut facts = ContainerFacts { node: Some(member.node()), dead, taken, containers, ..basic.clone() };
-            facts.sandboxes = starting.sandboxes(member, &facts).await;
+            let sandboxes = starting.sandboxes(member).await;
+            let facts = ContainerFacts { node: Some(member.node()), dead, taken, sandboxes, ..basic.clone() };
 
             let has_changed = member.local_endpoints.services.set_facts(if is_needed { facts } else { basic });
             if has_changed && has_objects {
@@ -81,10 +72,6 @@ pub(super) async fn run(member: &Member, resolver: &Resolver, rounds: watch::Sen
         sleep(PAUSE).await;
         tokio::select! {
             biased;
-            _ = observed.changed() => {
-                let observation = observed.borrow().clone().unwrap_or_default();
-                has_labels = concerns_pontoon(&observation);
-            }
             () = changed(&mut applied) => {}
             () = member.local_endpoints.services.changed.notified() => {}
             () = sleep(if starting.is_waiting() { PAUSE } else { PERIOD }), if is_needed => {}
@@ -100,16 +87,6 @@ fn has_objects_with_rules(state: &State) -> bool {
         || !state.rules.is_empty()
         || state.networks.values().any(Network::is_policed)
         || state.endpoints.values().any(|endpoint| !endpoint.former_addresses.is_empty())
-}
-
-/// Returns whether a container of the engine has labels for Pontoon.
-fn concerns_pontoon(observed: &Observation) -> bool {
-    let mut all = observed.inspected.values().map(|inspected| &inspected.labels);
-    all.any(|labels| {
-        !labels.inherited.is_empty()
-            || ContainerLabels::concern_pontoon(&labels.effective)
-            || labels.effective.contains_key(DATA_LABEL)
-    })
 }
 
 /// Containers that the cluster has not placed yet. A container needs its tables before its first packet.
@@ -134,8 +111,8 @@ impl Starting {
     }
 
     /// Returns the namespaces of the starting containers, as far as the namespaces exist.
-    async fn sandboxes(&mut self, member: &Member, facts: &ContainerFacts) -> BTreeMap<EndpointId, Sandbox> {
-        let files = unplaced(member, facts);
+    async fn sandboxes(&mut self, member: &Member) -> BTreeMap<EndpointId, Sandbox> {
+        let files = unplaced(member);
         self.namespaces.retain(|known, _| files.values().any(|netns| netns == known));
 
         let mut found = BTreeMap::new();
@@ -154,22 +131,10 @@ impl Starting {
 }
 
 /// Returns the namespace file of each running endpoint without a placement.
-fn unplaced(member: &Member, facts: &ContainerFacts) -> BTreeMap<EndpointId, String> {
+fn unplaced(member: &Member) -> BTreeMap<EndpointId, String> {
     let view = member.view();
-    let mut joined = member.local_endpoints.joined(&view);
-    let unplaced = view.endpoints_of_node(member.node()).filter(|endpoint| endpoint.is_up() && !endpoint.is_placed());
+    let mut files = member.local_endpoints.joined(&view);
 
-    let mut files = BTreeMap::new();
-    for endpoint in unplaced {
-        if let Some(netns) = joined.remove(&endpoint.id).or_else(|| observed_netns(facts, endpoint)) {
-            files.insert(endpoint.id, netns);
-        }
-    }
+    files.retain(|id, _| view.endpoints.get(id).is_some_and(|endpoint| endpoint.is_up() && !endpoint.is_placed()));
     files
-}
-
-/// Returns the namespace file that the engine shows for the container of an endpoint.
-fn observed_netns(facts: &ContainerFacts, endpoint: &Endpoint) -> Option<String> {
-    let container = facts.containers.as_ref()?.get(endpoint.engine_id.as_ref()?)?;
-    Some(container.netns.clone())
 }

@@ -1,12 +1,10 @@
-//! Writes the labels of this node's containers, and the ports that its host serves.
+//! Writes the objects that labels declare, and the ports that this host serves.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use pontoon_rules::containers::table::Event;
-use pontoon_rules::containers::workloads::reports;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::features::services::{check_routes, wanted_ports};
@@ -36,9 +34,8 @@ impl Periodic for ServiceWriter {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         let Some(held) = self.rounds.borrow_and_update().clone() else { return Ok(PERIOD) };
-        self.report_workloads().await?;
 
-        // Without a leader, these writes would only delay the labels of the next container.
+        // Without a leader, these writes would only wait for their deadline.
         let is_rejoining = self.member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed);
         if self.member.store().live_leader().is_some() && !is_rejoining {
             self.declarer.run(&self.member).await?;
@@ -56,27 +53,6 @@ impl Periodic for ServiceWriter {
 impl ServiceWriter {
     pub(super) fn new(member: Arc<Member>, names: KernelNames, rounds: watch::Receiver<Round>) -> Self {
         Self { member, names, rounds, declarer: Declarer::default() }
-    }
-
-    /// Writes the labels of the running containers, where the state has other labels.
-    async fn report_workloads(&self) -> Result<(), DaemonError> {
-        let member = &self.member;
-        let facts = member.local_endpoints.services.facts();
-        let due = facts.containers.as_ref().map(|running| reports(&member.view(), member.node(), running));
-        let (workloads, notes) = due.unwrap_or_default();
-        member.warnings.set_texts(Code::ContainerLabel, notes);
-
-        for workload in workloads {
-            let failure = member.table().record(workload.network, Event::Labelled(workload)).await.err();
-
-            // The endpoint may have ended in the meantime.
-            if let Some(error) = failure
-                && !error.is_over()
-            {
-                return Err(error);
-            }
-        }
-        Ok(())
     }
 
     /// Writes the ports of this host for each network. `held` is the result of the latest round.

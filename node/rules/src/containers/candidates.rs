@@ -11,6 +11,7 @@ use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
 use pontoon_proto::v1::BackendState;
 
+use super::details::Details;
 use super::facts::ContainerFacts;
 use super::{compose, single};
 
@@ -26,7 +27,6 @@ pub struct Backend<'a> {
     pub name: &'a str,
     /// State.
     pub state: BackendState,
-    container_id: Option<&'a String>,
     pub(crate) aliases: &'a [String],
     pub(crate) labels: &'a Labels,
     pub(crate) health: Option<Health>,
@@ -42,32 +42,23 @@ impl<'a> Backend<'a> {
         facts: &'a ContainerFacts,
         has_ended: bool,
     ) -> Option<Self> {
-        let is_own = facts.node == Some(endpoint.node);
-        let workload = state.workload(endpoint);
-
-        // For a container of this node, the engine's report takes precedence over the state.
-        let engine_report = facts.containers.as_ref().filter(|_| is_own).zip(endpoint.engine_id.as_ref());
-        let local = engine_report.and_then(|(running, id)| running.get(id));
-        if local.is_none() && endpoint.is_up() && !endpoint.is_identified() {
+        if endpoint.is_up() && !endpoint.is_identified() {
             return None;
         }
 
-        let health = local.map_or(endpoint.service.health, |local| local.health);
-        let is_stopping = match local {
-            Some(local) => local.stopping,
-            None => workload.is_some_and(|workload| workload.stopping),
-        };
+        let workload = state.workload(endpoint);
+        let health = endpoint.service.health;
+        let is_own = facts.node == Some(endpoint.node);
         let is_daemon_down =
             !is_own && state.nodes.get(&endpoint.node).is_some_and(|node| node.state == NodeState::Down);
-        let has_left_engine = engine_report.is_some() && local.is_none() && endpoint.is_placed();
         let doubt = facts.doubts.about(state, endpoint);
 
         let state = match health {
-            _ if !endpoint.is_up() || has_ended || has_left_engine => BackendState::Stopped,
+            _ if !endpoint.is_up() || has_ended => BackendState::Stopped,
             _ if facts.dead.contains(&endpoint.node) => BackendState::HostDown,
             _ if single::waits(state, endpoint) => BackendState::Waiting,
-            _ if is_stopping => BackendState::Stopping,
-            _ if local.is_none() && endpoint.state == EndpointState::Pending => BackendState::Starting,
+            _ if workload.is_some_and(|workload| workload.stopping) => BackendState::Stopping,
+            _ if endpoint.state == EndpointState::Pending => BackendState::Starting,
             Some(Health::Starting) => BackendState::Starting,
             Some(Health::Unhealthy) => BackendState::Unhealthy,
             _ if doubt.is_some() => BackendState::Unreachable,
@@ -75,28 +66,8 @@ impl<'a> Backend<'a> {
             _ => BackendState::Ready,
         };
 
-        Some(match local {
-            Some(local) => Self {
-                endpoint,
-                name: &local.name,
-                state,
-                container_id: Some(&local.id),
-                aliases: &local.aliases,
-                labels: &local.labels.effective,
-                health,
-                doubt,
-            },
-            None => Self {
-                endpoint,
-                name: &endpoint.name,
-                state,
-                container_id: endpoint.container_id.as_ref(),
-                aliases: &endpoint.aliases,
-                labels: workload.map_or(&NO_LABELS, |workload| &workload.labels),
-                health,
-                doubt,
-            },
-        })
+        let labels = workload.map_or(&NO_LABELS, |workload| &workload.labels);
+        Some(Self { endpoint, name: &endpoint.name, state, aliases: &endpoint.aliases, labels, health, doubt })
     }
 
     /// Returns the container with its state in a service, which may have drained the container.
@@ -117,7 +88,7 @@ impl<'a> Backend<'a> {
 
     /// Returns the container's key in [`VirtualService::drained`].
     pub fn key(&self) -> String {
-        self.container_id.cloned().unwrap_or_else(|| self.endpoint.container_key())
+        self.endpoint.container_key()
     }
 
     /// Returns the reason for the state, for people.
@@ -179,6 +150,16 @@ impl<'a> Candidates<'a> {
             if let Some(backend) = Backend::of(state, endpoint, facts, ended.contains(&endpoint.id)) {
                 found.push(backend);
             }
+        }
+        found
+    }
+
+    /// Gives this host's containers all their labels. A row has only the labels that a present selector needs.
+    pub(crate) fn with_all_labels(self, details: &'a Details) -> Self {
+        let mut found = Self::default();
+        for backend in self.all {
+            let labels = details.container_on(backend.endpoint).map_or(backend.labels, |own| &own.labels.effective);
+            found.push(Backend { labels, ..backend });
         }
         found
     }

@@ -10,12 +10,12 @@ use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::Sandbox;
 use pontoon_model::port::Port;
 
-use super::labels::limits;
 use super::labels::values::ContainerLabels;
-use super::seen::Observation;
 use crate::cluster::hosts::Doubts;
+#[doc(hidden)]
+pub use crate::compat::local_names::running_containers;
 
-/// Facts of this node that take precedence over the cluster's state. The facts need no majority.
+/// Facts of this node that the view lacks. The facts need no majority.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerFacts {
     /// This node.
@@ -24,7 +24,8 @@ pub struct ContainerFacts {
     pub dead: Arc<BTreeSet<NodeId>>,
     /// Published ports that another program of this host uses.
     pub taken: BTreeSet<Port>,
-    /// Running containers of the engine, by the engine's id of each endpoint. `None`: the engine has not answered.
+    /// The engine's containers in earlier releases. They have no effect: the view has the containers.
+    #[doc(hidden)]
     pub containers: Option<BTreeMap<String, RunningContainer>>,
     /// Namespaces of the endpoints whose placement the cluster does not know yet.
     pub sandboxes: BTreeMap<EndpointId, Sandbox>,
@@ -76,27 +77,4 @@ pub struct Fence {
     /// Subnets of the fenced addresses. Clients outside these subnets come through a host link, and get replies only
     /// if the link is admitted.
     pub subnets: BTreeSet<IpNet>,
-}
-
-/// Returns the value for [`ContainerFacts::containers`].
-pub fn running_containers(observed: &Observation) -> BTreeMap<String, RunningContainer> {
-    let mut containers = BTreeMap::new();
-
-    for container in observed.running() {
-        for attachment in &container.attachments {
-            let Some(inspected) = observed.inspected.get(&attachment.endpoint) else { continue };
-
-            let running = RunningContainer {
-                id: container.id.clone(),
-                name: container.name.clone(),
-                aliases: attachment.aliases.clone(),
-                netns: inspected.netns.clone(),
-                health: container.service.health,
-                labels: limits::usable(&container.name, &inspected.labels),
-                stopping: inspected.stopping,
-            };
-            containers.insert(attachment.endpoint.clone(), running);
-        }
-    }
-    containers
 }

@@ -148,15 +148,6 @@ pub struct Observation {
 }
 
 impl Observation {
-    /// Returns whether two observations differ at most in containers that do not run.
-    pub fn has_same_running(&self, other: &Self) -> bool {
-        self.running().eq(other.running())
-            && self.inspected == other.inspected
-            && self.seen.networks == other.seen.networks
-            && self.kinds == other.kinds
-            && self.internal_has_gateway == other.internal_has_gateway
-    }
-
     /// Returns the containers that run or are paused.
     pub(crate) fn running(&self) -> impl Iterator<Item = &SeenContainer> {
         self.seen.containers.iter().filter(|container| !container.idle)

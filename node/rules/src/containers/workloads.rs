@@ -9,12 +9,16 @@ use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
 use pontoon_model::workload::Workload;
 
+use super::details::Details;
 use super::facts::RunningContainer;
 use super::labels::keys::{ALLOW_LABEL, PREFIX, SERVICE_LABEL};
 use super::labels::meaning::check_level;
+use super::labels::values::ContainerLabels;
 use super::labels::{allow, limits};
 use super::volumes::DATA_LABEL;
 use super::{compose, single};
+#[doc(hidden)]
+pub use crate::compat::local_names::reports;
 
 /// Returns the containers with labels: running containers first, then the oldest first.
 pub(crate) fn labelled(state: &State) -> Vec<(&Endpoint, &Labels)> {
@@ -38,11 +42,25 @@ pub(crate) fn describe(state: &State, endpoint: &Endpoint) -> String {
     format!("container {} on node {}", endpoint.name, state.nodes.get(&endpoint.node).map_or("?", |node| &node.name))
 }
 
-/// Returns the workloads that node `me` must report, and notes about labels without effect.
-pub fn reports(
+/// Returns the workloads that differ from the rows of node `me`, and notes about labels without effect.
+pub fn changes(state: &State, me: NodeId, details: &Details) -> (Vec<Workload>, BTreeSet<String>) {
+    changes_among(state, me, details.endpoints().map(|endpoint| (&endpoint.engine_id, &endpoint.container)))
+}
+
+/// Returns whether a running container has labels that count without any selector.
+pub fn has_own_labels(details: &Details) -> bool {
+    details.endpoints().map(|endpoint| &endpoint.container.labels).any(|labels| {
+        !labels.inherited.is_empty()
+            || ContainerLabels::concern_pontoon(&labels.effective)
+            || labels.effective.contains_key(DATA_LABEL)
+    })
+}
+
+/// Returns the [`changes`] for some containers, each with the engine's id of its endpoint.
+pub(crate) fn changes_among<'a>(
     state: &State,
     me: NodeId,
-    running: &BTreeMap<String, RunningContainer>,
+    running: impl Iterator<Item = (&'a String, &'a RunningContainer)>,
 ) -> (Vec<Workload>, BTreeSet<String>) {
     let used = used_keys(state);
     let mut reports = Vec::new();

@@ -1,11 +1,12 @@
 //! Names of containers on the networks of a client, and the addresses behind the names.
 
-mod local;
+mod rank;
 #[cfg(test)]
 mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::LazyLock;
 
 use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
@@ -17,11 +18,11 @@ use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
 use pontoon_proto::v1::BackendState;
 
-pub use self::local::LocalNames;
-use self::local::Rank;
+pub(crate) use self::rank::Rank;
 #[doc(hidden)]
-pub use crate::compat::fence::Fences;
+pub use crate::compat::{fence::Fences, local_names::LocalNames};
 use crate::containers::candidates::{Backend, Candidates, NO_LABELS};
+use crate::containers::details::{Details, EndpointDetails};
 use crate::containers::facts::ContainerFacts;
 use crate::containers::former;
 use crate::containers::labels::keys::SERVICE_LABEL;
@@ -73,6 +74,12 @@ pub fn awaits_name(state: &State, me: NodeId, client: &BTreeSet<EndpointId>, add
     holders.any(|holder| holder.node != me && holder.is_up() && !holder.is_identified())
 }
 
+/// Returns whether the rows and the details have the container with these endpoints, so that its answers are final.
+pub fn is_known(state: &State, details: &Details, client: &BTreeSet<EndpointId>) -> bool {
+    let mut running = client.iter().filter_map(|id| state.endpoints.get(id)).filter(|endpoint| endpoint.is_up());
+    running.all(|endpoint| endpoint.is_identified() && details.beside(endpoint).is_some())
+}
+
 /// Returns the aliases to look for in the links of each endpoint: `name`, and then `name` without the suffix `.NETWORK`
 /// for the endpoint's network.
 pub fn aliases<'n>(state: &State, endpoints: &BTreeSet<EndpointId>, name: &'n str) -> Vec<(EndpointId, &'n str)> {
@@ -90,15 +97,25 @@ fn without_network<'n>(name: &'n str, network: &Network) -> Option<&'n str> {
     name.strip_suffix(&network.name.to_ascii_lowercase())?.strip_suffix('.')
 }
 
-/// Facts of this node that take precedence over the cluster's state.
+/// Facts of this node that the view lacks.
 #[derive(Debug, Clone, Copy)]
 pub struct OwnFacts<'a> {
-    /// Containers of this node's engine.
+    /// Containers of this node's engine. Only functions of earlier releases read them.
     pub local: &'a LocalNames,
     /// Engine ids of the endpoints that were reused without a majority. Only [`Fences`] reads them.
     pub rebound: &'a BTreeMap<EndpointId, String>,
     /// Nodes whose host does not answer.
     pub dead: &'a BTreeSet<NodeId>,
+}
+
+impl<'a> OwnFacts<'a> {
+    /// Returns the facts of a node to which the hosts of these nodes do not answer.
+    pub fn with_dead(dead: &'a BTreeSet<NodeId>) -> Self {
+        static NO_NAMES: LazyLock<LocalNames> = LazyLock::new(LocalNames::default);
+        static NO_REUSES: BTreeMap<EndpointId, String> = BTreeMap::new();
+
+        Self { local: &NO_NAMES, rebound: &NO_REUSES, dead }
+    }
 }
 
 static NO_LINKS: Links = Links::new();
@@ -110,8 +127,8 @@ enum Source<'a> {
     Cluster(NetworkId),
     /// The name belongs to a service. `is_tasks`: the name is `tasks.NAME`.
     Service { service: &'a VirtualService, is_tasks: bool },
-    /// Only the engine has the network, with these names and address families.
-    Engine { names: &'a BTreeSet<String>, families: &'a [Family] },
+    /// Only the engine has the network, with these address families.
+    Engine { details: &'a Details, families: &'a [Family] },
 }
 
 /// A network of the client.
@@ -144,7 +161,7 @@ pub struct Directory<'a> {
     /// Endpoints of this node that have ended, although the state may not say so yet.
     ended: &'a BTreeSet<EndpointId>,
     /// `None`: the directory has only the cluster's state.
-    own: Option<OwnFacts<'a>>,
+    pub(crate) own: Option<OwnFacts<'a>>,
     /// `None`: the directory has no services.
     services: Option<&'a ContainerFacts>,
 }
@@ -174,7 +191,7 @@ impl<'a> Directory<'a> {
         Self { state, client: Vec::new(), scopes, networks, ended, own: None, services: None }
     }
 
-    /// Takes this node's containers from its engine, and leaves out the replicas on dead hosts.
+    /// Leaves out the replicas on dead hosts.
     pub fn with(self, own: OwnFacts<'a>) -> Self {
         Self { own: Some(own), ..self }
     }
@@ -233,48 +250,40 @@ impl<'a> Directory<'a> {
         })
     }
 
-    /// Returns whether a service selects a container of this node.
+    /// Returns whether a service selects a container.
     fn is_selected(&self, endpoint: &Endpoint, service: &VirtualService) -> bool {
-        // A container asks for its own name before the cluster has its labels.
-        let local = self.own.and_then(|own| own.local.labels(endpoint.id));
-        let labels = local.or_else(|| Some(&self.state.workload(endpoint)?.labels));
-
-        service.selector.matches(&endpoint.name, &endpoint.aliases, labels.unwrap_or(&NO_LABELS))
+        let labels = self.state.workload(endpoint).map_or(&NO_LABELS, |workload| &workload.labels);
+        service.selector.matches(&endpoint.name, &endpoint.aliases, labels)
     }
 
-    /// Adds the order, the links and the other networks of the container in the namespace at `netns`. Call
-    /// [`Self::with`] first.
-    pub fn asked_in(mut self, netns: &str) -> Self {
-        let Some(scopes) = self.own.and_then(|own| own.local.scopes(netns)) else { return self };
+    /// Adds the order, the links and the other networks of the client, if the details have the client.
+    pub fn with_details(self, details: &'a Details) -> Self {
+        let endpoints = self.client_endpoints().find_map(|endpoint| details.beside(endpoint));
+        let Some(endpoints) = endpoints else { return self };
 
-        // The container may have left a network since the engine was observed.
-        let is_on = |scope: &Scope<'_>| match scope.source {
-            Source::Cluster(id) => self.networks.iter().any(|network| network.id == id),
-            Source::Engine { .. } | Source::Service { .. } => true,
+        let scopes = endpoints.iter().filter_map(|endpoint| self.scope_of(endpoint, details)).collect();
+        Self { scopes, ..self }
+    }
+
+    /// Returns a network of the client. `None`: the network has no names, or the client has left the network.
+    fn scope_of(&self, endpoint: &'a EndpointDetails, details: &'a Details) -> Option<Scope<'a>> {
+        let source = if endpoint.has_engine_names {
+            Source::Engine { details, families: &endpoint.families }
+        } else {
+            Source::Cluster(self.client_endpoints().find(|own| endpoint.is_of(own))?.network)
         };
-        self.scopes = scopes.filter(is_on).collect();
-        self
+        Some(Scope { name: &endpoint.network, source, links: &endpoint.links })
     }
 
-    /// Returns whether the names of an endpoint in the cluster's state are those of a running container. A reused
-    /// endpoint has the names of its previous container until the driver has identified the new one.
+    fn client_endpoints(&self) -> impl Iterator<Item = &'a Endpoint> {
+        self.client.iter().filter_map(|id| self.state.endpoints.get(id))
+    }
+
+    /// Returns whether the names of an endpoint are those of a running container. A reused endpoint has the names of
+    /// its previous container until the driver has identified the new one.
     fn runs(&self, endpoint: &Endpoint) -> bool {
-        let is_outdated = |own: OwnFacts<'_>| {
-            // The engine lists a container only after its start.
-            let listed = own.local.endpoints().endpoints.get(&endpoint.id);
-            let has_started = endpoint.is_placed() || listed.is_some_and(|own| own.engine_id == endpoint.engine_id);
-            own.local.is_authority(endpoint) && has_started
-        };
-        let is_current =
-            endpoint.owner() != Owner::Engine || endpoint.is_identified() && !self.own.is_some_and(is_outdated);
+        let is_current = endpoint.owner() != Owner::Engine || endpoint.is_identified();
         endpoint.is_up() && is_current && !self.ended.contains(&endpoint.id)
-    }
-
-    /// Returns whether the container of an endpoint in [`LocalNames`] still has the endpoint.
-    fn runs_here(&self, endpoint: &Endpoint) -> bool {
-        let known = self.state.endpoints.get(&endpoint.id);
-        known.is_some_and(|known| known.is_up() && known.engine_id == endpoint.engine_id)
-            && !self.ended.contains(&endpoint.id)
     }
 
     /// Returns the running containers with this name on the first network that has the name. Returns none if that
@@ -355,13 +364,10 @@ impl<'a> Directory<'a> {
         let network = match scope.source {
             Source::Cluster(network) => network,
             Source::Service { service, .. } => service.network,
-            Source::Engine { names, .. } => return names.contains(name).then(Vec::new),
+            Source::Engine { details, .. } => return details.has_engine_name(scope.name, name).then(Vec::new),
         };
 
-        let known = named(self.state, network, name).filter(|endpoint| self.runs(endpoint));
-        let local = self.own.into_iter().flat_map(|own| named(own.local.endpoints(), network, name));
-        let found = in_order(known.chain(local.filter(|endpoint| self.runs_here(endpoint))));
-
+        let found = in_order(named(self.state, network, name).filter(|endpoint| self.runs(endpoint)));
         (!found.is_empty()).then(|| self.without_waiting(found))
     }
 
@@ -376,7 +382,7 @@ impl<'a> Directory<'a> {
     /// Narrows the containers behind a link. Containers of several hosts can have the name of the linked container, and
     /// a link means the container of the client's own host.
     fn linked(&self, mut found: Vec<&'a Endpoint>, target: &str) -> Vec<&'a Endpoint> {
-        let is_local = |endpoint: &Endpoint| self.own.is_some_and(|own| own.local.is_authority(endpoint));
+        let is_local = |endpoint: &Endpoint| self.client_endpoints().any(|own| own.node == endpoint.node);
         let is_target = |endpoint: &Endpoint| endpoint.name.eq_ignore_ascii_case(target);
 
         if found.iter().any(|endpoint| is_local(endpoint) && is_target(endpoint)) {
@@ -451,11 +457,7 @@ impl<'a> Directory<'a> {
     pub fn holder(&self, address: IpAddr) -> Option<(&'a Endpoint, &'a Network)> {
         self.networks.iter().find_map(|network| {
             let lease = self.state.leases.get(&(network.id, address))?;
-            let id = lease.endpoint?;
-
-            let local = self.own.and_then(|own| own.local.endpoints().endpoints.get(&id));
-            let known = || self.state.endpoints.get(&id).filter(|endpoint| self.runs(endpoint));
-            let endpoint = local.filter(|endpoint| self.runs_here(endpoint)).or_else(known)?;
+            let endpoint = self.state.endpoints.get(&lease.endpoint?).filter(|endpoint| self.runs(endpoint))?;
 
             Some((endpoint, *network))
         })

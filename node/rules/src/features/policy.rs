@@ -28,6 +28,7 @@ pub use self::table::{EXCUSED, MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_S
 pub use self::view::{audited, warnings};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose;
+use crate::containers::details::Details;
 use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow::{self, LabelRule};
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
@@ -160,6 +161,11 @@ impl<'a> Policy<'a> {
         }
 
         Self { state, network, containers, rules }
+    }
+
+    /// Gives this host's containers all their labels, so that their refusals can lead to new rules.
+    pub fn with_all_labels(self, details: &'a Details) -> Self {
+        Self { containers: self.containers.with_all_labels(details), ..self }
     }
 
     /// Returns the identity of an endpoint. A container that is not known yet has no name.

@@ -14,7 +14,7 @@ use super::scopes::crowd;
 use super::services::add_service;
 use super::*;
 use crate::cluster::hosts::{Outage, Outages};
-use crate::containers::facts::{ContainerFacts, RunningContainer};
+use crate::containers::facts::ContainerFacts;
 use crate::diagnosis::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
 
 const OTHER: NodeId = NodeId(2);
@@ -98,10 +98,13 @@ fn a_container_has_an_event_for_each_change() {
     let text = "backend c2 on node1 of service s1.net1 is out: the container does not run; no backend is left";
     assert_eq!((scene.latest[1].level(), scene.latest[1].text.as_str()), (Level::Failure, text));
 
-    // The engine knows the next container before the cluster.
+    // A reused endpoint has the name of its previous container until its placement.
+    let placement = small_state().endpoints[&EndpointId(11)].placement.clone();
     assert_eq!(scene.edit(NEAR, |of| *of = of.clone().rebound("e".into())), "");
-    scene.facts.containers = Some([("e".into(), RunningContainer { name: "y".into(), ..Default::default() })].into());
-    assert_eq!(scene.edit(NEAR, |_| ()), "container start y");
+    let place = |of: &mut Endpoint| {
+        *of = Endpoint { name: "y".into(), state: EndpointState::Active, placement, ..of.clone() };
+    };
+    assert_eq!(scene.edit(NEAR, place), "container start y");
 }
 
 #[test]

@@ -13,7 +13,7 @@ use pontoon_proto::v1::BackendState::{self, *};
 use super::scopes::{crowd, inputs, pass, settled};
 use super::*;
 use crate::containers::candidates::Candidates;
-use crate::containers::facts::{ContainerFacts, RunningContainer};
+use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
 use crate::dataplane::nft::{self, Value};
 use crate::dataplane::object::{Place, Scope};
@@ -131,23 +131,21 @@ fn a_service_without_a_ready_backend_is_a_warning_unless_only_its_project_has_st
 }
 
 #[test]
-fn the_own_engine_decides_about_a_reused_endpoint() {
+fn a_reused_endpoint_is_a_backend_only_with_the_names_of_its_present_container() {
     let mut state = crowd(2);
     add_service(&mut state, 1, &[2]);
-    let reused = state.endpoints[&EndpointId(2)].clone().rebound("e".into());
-    let running = |name: &str, stopping| {
-        let container = RunningContainer { name: name.into(), stopping, ..RunningContainer::default() };
-        ContainerFacts {
-            node: Some(ME),
-            containers: Some([("e".into(), container)].into()),
-            ..ContainerFacts::default()
-        }
+    let placed = state.endpoints[&EndpointId(2)].clone();
+    let facts = ContainerFacts { node: Some(ME), ..ContainerFacts::default() };
+
+    let mut states_with = |endpoint: Endpoint, stopping| {
+        state.workloads.insert((endpoint.network, endpoint.id), Workload::of(&endpoint, [].into(), stopping));
+        state.endpoints.insert(endpoint.id, endpoint);
+        states(&state, &facts)
     };
-    state.endpoints.insert(reused.id, reused.clone());
-    assert_eq!(states(&state, &ContainerFacts::default()), []);
-    assert_eq!(states(&state, &running("another", false)), []);
-    assert_eq!(states(&state, &running(&reused.name, false)), [Ready]);
-    assert_eq!(states(&state, &running(&reused.name, true)), [Stopping]);
+    assert_eq!(states_with(placed.clone().rebound("e".into()), false), []);
+    assert_eq!(states_with(Endpoint { name: "another".into(), ..placed.clone() }, false), []);
+    assert_eq!(states_with(placed.clone(), false), [Ready]);
+    assert_eq!(states_with(placed, true), [Stopping]);
 }
 
 #[test]

@@ -49,7 +49,7 @@ pub(in crate::api) async fn facts(
     let report = member.reconciler.pass_for([id, peer]).await?;
 
     // The default facts say that the container does not run.
-    let container = running(daemon, member, id).filter(|_| !report.vanished.contains_key(&id));
+    let container = running(member, id).filter(|_| !report.vanished.contains_key(&id));
     let Some(Running { endpoint, sandbox }) = container else { return Ok(v1::EndFacts::default()) };
     let Some(network) = member.view().networks.get(&endpoint.network).cloned() else {
         return Ok(v1::EndFacts::default());

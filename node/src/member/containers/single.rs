@@ -13,14 +13,12 @@ use futures::{StreamExt, stream};
 use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::{MAX_TESTS, Outage};
 use pontoon_rules::containers::labels::keys::SINGLE_LABEL;
-use pontoon_rules::containers::seen::Observation;
 use pontoon_rules::containers::single::{Roles, Round};
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::tasks::Task;
 use pontoon_store::{StoreSlot, rt};
-use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
 use super::{HostTable, sharing};
@@ -78,17 +76,11 @@ impl HostTable<'_> {
     }
 }
 
-/// Runs until the member stops. `observed`: the latest observation of the engine.
-pub(crate) async fn run(
-    member: Arc<Member>,
-    slot: StoreSlot,
-    observed: watch::Receiver<Option<Arc<Observation>>>,
-    task: Task,
-) {
+/// Runs until the member stops.
+pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot, task: Task) {
     let keeper = RoleKeeper {
         member: member.clone(),
         slot: slot.clone(),
-        observed,
         changes: member.changes(),
         rivals: Vec::new(),
         missing: BTreeMap::new(),
@@ -100,7 +92,6 @@ pub(crate) async fn run(
 struct RoleKeeper {
     member: Arc<Member>,
     slot: StoreSlot,
-    observed: watch::Receiver<Option<Arc<Observation>>>,
     changes: rt::watch::Receiver<LogIndex>,
     /// The known rivals at the begin of the latest run.
     rivals: Vec<v1::Rival>,
@@ -133,8 +124,8 @@ impl Periodic for RoleKeeper {
 impl RoleKeeper {
     /// Ends the roles of the containers that have been gone for [`REMOVAL_GRACE`].
     fn end_removed(&mut self) {
-        let observed = self.observed.borrow().clone();
-        let missing = observed.map(|observed| self.member.table().roles().missing(&observed.seen));
+        let details = self.member.local_endpoints.details();
+        let missing = details.has_answered().then(|| self.member.table().roles().missing(&details));
 
         let since = |name: &String| self.missing.get(name).copied().unwrap_or_else(Instant::now);
         self.missing = missing.into_iter().flatten().map(|name| (name.clone(), since(&name))).collect();

@@ -5,10 +5,11 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::containers::details::Details;
 use pontoon_store::model::id::{EndpointId, Epoch, NetworkId};
 use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::state::State;
-use tokio::sync::{Notify, OwnedMutexGuard};
+use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
 use super::refused::RefusedNetworks;
@@ -26,6 +27,8 @@ const PASS_AGE: Duration = Duration::from_secs(1);
 #[derive(Debug, Default)]
 pub(crate) struct LocalEndpoints {
     pub(crate) services: OwnServices,
+    /// Details of the containers that the rows lack. The engine's adapter writes them.
+    pub(crate) details: watch::Sender<Arc<Details>>,
     pub(crate) refused_networks: Mutex<RefusedNetworks>,
     facts: Mutex<Facts>,
     /// Wakes the collector when an attach or an ending is over.
@@ -78,6 +81,11 @@ struct Ending {
 }
 
 impl LocalEndpoints {
+    /// Returns the present details of the containers.
+    pub(crate) fn details(&self) -> Arc<Details> {
+        self.details.borrow().clone()
+    }
+
     /// Begins to attach a namespace to a network, after the other requests for the namespace.
     ///
     /// # Errors

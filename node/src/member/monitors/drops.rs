@@ -115,10 +115,11 @@ fn read(member: &Member, names: &KernelNames) -> Result<(), KernelError> {
 
     let refusals = reader.refusals(now)?;
     let facts = member.local_endpoints.services.facts();
+    let details = member.local_endpoints.details();
     let view = member.view();
     drops.is_unsaved = true;
     drops.is_full = refusals.len() >= MAX_REFUSALS;
-    drops.log.follow(&view, member.node(), &facts, now);
+    drops.log.follow_with(&view, member.node(), &facts, &details, now);
     if drops.log.take(&view, &refusals, now) {
         drops.counted = refused;
     }

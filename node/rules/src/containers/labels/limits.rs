@@ -29,8 +29,7 @@ fn check_usable(container: &str, key: &str, value: &str) -> Result<(), Rejection
     Ok(())
 }
 
-/// Returns the labels without the [`unusable`] labels. A host reads the labels of its own containers from its engine,
-/// and must not allow more than the other hosts do.
+/// Returns the labels without the [`unusable`] labels. No row gets such a label.
 pub(crate) fn usable(container: &str, labels: &Arc<ContainerLabels>) -> Arc<ContainerLabels> {
     let mut usable = labels.clone();
     for (key, _) in unusable(container, &labels.effective) {

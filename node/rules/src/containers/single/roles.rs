@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use super::rival::{Phase, ROLE_LABEL, Rival, Role};
 use super::round::{Round, nodes_to_ask};
 use crate::cluster::hosts::Outage;
-use crate::containers::seen::SeenEngine;
+use crate::containers::details::Details;
 use crate::containers::table::Table;
 
 // Steps of the generation. If two hosts take a role without hearing each other, the greater step wins.
@@ -138,9 +138,11 @@ impl Roles {
     }
 
     /// Returns the names of the containers that the user has removed. A successor that has yet to start keeps the name.
-    pub fn missing(&self, engine: &SeenEngine) -> BTreeSet<String> {
+    pub fn missing(&self, details: &Details) -> BTreeSet<String> {
         let exists = |name: &String, own: &OwnContainer| {
-            engine.containers.iter().any(|seen| own.id.as_ref() == Some(&seen.id) || seen.idle && seen.name == *name)
+            let containers = details.containers();
+            own.id.as_ref().is_some_and(|id| containers.contains_key(id))
+                || containers.values().any(|other| !other.is_running && other.name == *name)
         };
 
         self.containers.iter().filter(|(name, own)| !exists(name, own)).map(|(name, _)| name.clone()).collect()

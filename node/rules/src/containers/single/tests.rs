@@ -13,9 +13,9 @@ use proptest::prelude::*;
 use super::rival::ROLE_LABEL;
 use super::{Roles, Round, add_role, waits, warnings};
 use crate::cluster::hosts::{Outage, Outages};
+use crate::containers::details::{ContainerDetails, Details};
 use crate::containers::facts::RunningContainer;
 use crate::containers::labels::values::ContainerLabels;
-use crate::containers::seen::{SeenContainer, SeenEngine};
 use crate::containers::table::{Holding, Table};
 use crate::containers::{compose, volumes};
 use crate::fixtures;
@@ -414,8 +414,14 @@ fn a_created_successor_keeps_the_role_of_its_name() {
     let mut hosts = Hosts::new(1);
     hosts.start(1);
 
-    let missing = |containers| hosts.hosts[&1].roles.missing(&SeenEngine { containers, ..Default::default() });
-    let seen = |id: &str, idle| SeenContainer { id: id.to_owned(), name: "db".to_owned(), idle, ..Default::default() };
+    let missing = |containers: Vec<_>| {
+        let mut details = Details::default();
+        details.apply(containers.into_iter().collect());
+        hosts.hosts[&1].roles.missing(&details)
+    };
+    let seen = |id: &str, idle: bool| {
+        (id.to_owned(), Some(ContainerDetails { name: "db".to_owned(), is_running: !idle, endpoints: Vec::new() }))
+    };
     assert!(missing(vec![seen("c1", false)]).is_empty());
     assert!(missing(vec![seen("c2", true)]).is_empty());
     assert_eq!(missing(vec![seen("c2", false)]).len(), 1, "the successor runs without the label");

@@ -269,9 +269,8 @@ fn running<'a>(now: &Situation<'a>, id: EndpointId) -> Option<Backend<'a>> {
     let endpoint = now.state.endpoints.get(&id).filter(|endpoint| !endpoint.is_host())?;
     let backend = Backend::of(now.state, endpoint, now.facts, now.stopped.contains(&id))?;
     let is_about_to_start = endpoint.is_identified() && !endpoint.is_placed();
-    let has_name = backend.name != endpoint.name || endpoint.is_named();
 
-    (backend.state != BackendState::Stopped && has_name && !is_about_to_start).then_some(backend)
+    (backend.state != BackendState::Stopped && endpoint.is_named() && !is_about_to_start).then_some(backend)
 }
 
 impl KnownContainer {

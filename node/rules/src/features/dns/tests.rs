@@ -1,7 +1,8 @@
-//! Tests of the names with the report of the local engine.
+//! Tests of the names with the details of the local containers.
 
 use super::*;
 use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenNetwork};
+use crate::engine::detail_changes;
 use crate::tests::{ME, endpoint, network, state};
 
 const OTHER: NodeId = NodeId(2);
@@ -20,6 +21,7 @@ impl World {
         let places = [(1, 0, 1, "web"), (2, 1, 1, "web"), (3, 0, 1, "db"), (4, 0, 2, "db"), (5, 1, 2, "db")];
         let of_engine = |(id, at, node, name): (u64, usize, u64, &str)| Endpoint {
             name: name.to_owned(),
+            container_id: Some(format!("{name}-id")),
             engine_id: Some(format!("e{id}")),
             ..endpoint(id, &networks[at], node, id, None)
         };
@@ -57,18 +59,26 @@ impl World {
         LocalNames::new(&view, ME, &self.observed)
     }
 
-    fn look<R>(&self, local: &LocalNames, look: impl FnOnce(Directory<'_>) -> R) -> R {
-        let (own, ended) = (OwnFacts { local, rebound: &self.rebound, dead: &self.dead }, BTreeSet::new());
-        look(Directory::of_container(&self.state, &[1, 2].map(EndpointId).into(), &ended).with(own).asked_in("web"))
+    fn details(&self) -> Details {
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &self.observed));
+        details
+    }
+
+    /// Calls `look` with the directory of `web`.
+    fn look<R>(&self, details: &Details, look: impl FnOnce(Directory<'_>) -> R) -> R {
+        let ended = BTreeSet::new();
+        let directory = Directory::of_container(&self.state, &[1, 2].map(EndpointId).into(), &ended);
+        look(directory.with(OwnFacts::with_dead(&self.dead)).with_details(details))
     }
 
     /// Returns the endpoints in the answer to `web`.
-    fn answer_with(&self, local: &LocalNames, name: &str) -> Vec<u64> {
-        self.look(local, |directory| directory.serving(name).iter().map(|endpoint| endpoint.id.0).collect())
+    fn answer_with(&self, details: &Details, name: &str) -> Vec<u64> {
+        self.look(details, |directory| directory.serving(name).iter().map(|endpoint| endpoint.id.0).collect())
     }
 
     fn answer(&self, name: &str) -> Vec<u64> {
-        self.answer_with(&self.local(), name)
+        self.answer_with(&self.details(), name)
     }
 }
 
@@ -93,9 +103,39 @@ fn a_name_on_an_earlier_bridge_is_left_to_docker() {
         world.connect("web", bridge, "b1");
         world.connect("own", bridge, "b2").aliases = vec!["DB".to_owned()];
         assert_eq!((world.answer("db"), world.answer("db.net1")), (expected.to_vec(), vec![3, 4]), "{bridge}");
-        let lacks = [Family::V4, Family::V6].map(|family| world.look(&world.local(), |d| d.is_without("db", family)));
+        let lacks = [Family::V4, Family::V6].map(|family| world.look(&world.details(), |d| d.is_without("db", family)));
         assert_eq!(lacks, [false, expected.is_empty()], "{bridge}");
     }
+}
+
+#[test]
+fn an_alias_on_a_bridge_is_left_to_docker_until_its_last_container_ends() {
+    let mut world = World::new();
+    world.connect("web", "app_default", "b1");
+    world.connect("first", "app_default", "b2").aliases = vec!["db".to_owned()];
+    world.connect("second", "app_default", "b3").aliases = vec!["db".to_owned()];
+    let mut details = world.details();
+
+    for (ended, expected) in [("second-id", &[][..]), ("first-id", &[3, 4])] {
+        let before = world.observed.clone();
+        world.observed.seen.containers.pop();
+
+        let changes = detail_changes(&details, &before, &world.observed);
+        assert_eq!(Vec::from_iter(changes.keys()), [ended], "the other containers keep their details");
+        details.apply(changes);
+        assert_eq!(world.answer_with(&details, "db"), expected);
+    }
+}
+
+#[test]
+fn a_client_is_known_once_the_details_have_its_present_run() {
+    let mut world = World::new();
+    let client = [1, 2].map(EndpointId).into();
+    assert!(!is_known(&world.state, &Details::default(), &client));
+    assert!(is_known(&world.state, &world.details(), &client));
+
+    world.state.endpoints.get_mut(&EndpointId(2)).unwrap().engine_id = Some("again".to_owned());
+    assert!(!is_known(&world.state, &world.details(), &client));
 }
 
 #[test]
@@ -110,15 +150,16 @@ fn a_link_comes_before_all_names_and_means_the_local_container() {
 #[test]
 fn a_reused_endpoint_has_the_names_of_its_present_container() {
     let mut world = World::new();
-    let before = world.local();
+    let before = world.details();
+    let placed = world.state.endpoints[&EndpointId(3)].clone();
     let again = world.state.endpoints[&EndpointId(3)].clone().rebound("again".to_owned());
     world.state.endpoints.insert(again.id, again);
     world.state.reindex();
-    for outdated in [before, LocalNames::default()] {
+    for outdated in [before, Details::default()] {
         assert_eq!(world.answer_with(&outdated, "db"), [4]);
     }
-    world.observed.seen.containers.pop();
-    world.connect("cache", "net1", "again");
+    world.state.endpoints.insert(placed.id, Endpoint { name: "cache".to_owned(), ..placed });
+    world.state.reindex();
     assert_eq!((world.answer("db"), world.answer("cache")), (vec![4], vec![3]));
     // The other host has reused its endpoint too, and has not reported the container yet.
     let reused = world.state.endpoints[&EndpointId(4)].clone().rebound("new".to_owned());
@@ -130,7 +171,7 @@ fn a_reused_endpoint_has_the_names_of_its_present_container() {
 fn a_replica_on_a_dead_host_stays_only_as_the_last() {
     let mut world = World::new();
     world.dead.insert(OTHER);
-    world.observed.seen.containers[1].service.health = Some(Health::Unhealthy);
+    world.state.endpoints.get_mut(&EndpointId(3)).unwrap().service.health = Some(Health::Unhealthy);
     assert_eq!((world.answer("db"), world.answer("db.net2")), (vec![3], vec![5]));
 }
 

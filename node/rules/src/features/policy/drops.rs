@@ -18,6 +18,7 @@ use super::classes::HOST_BIT;
 use super::{Identity, Policy};
 use crate::cluster::local::local_networks;
 use crate::containers::candidates::Candidates;
+use crate::containers::details::Details;
 use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::ALLOW_LABEL;
@@ -170,6 +171,12 @@ pub struct DropLog {
 impl DropLog {
     /// Follows the holders of the MACs. The log knows a removed container for some more seconds.
     pub fn follow(&mut self, state: &State, me: NodeId, own: &ContainerFacts, now: Timestamp) {
+        self.follow_with(state, me, own, &Details::default(), now);
+    }
+
+    /// Follows the holders like [`Self::follow`], with all labels of this host's containers. A later rule can select
+    /// a removed container by any label.
+    pub fn follow_with(&mut self, state: &State, me: NodeId, own: &ContainerFacts, details: &Details, now: Timestamp) {
         self.holders.retain(|_, holder| now < holder.seen + NAMING_DELAY);
         self.totals.retain(|network, _| state.networks.contains_key(network));
 
@@ -179,7 +186,7 @@ impl DropLog {
                 self.holders.remove(&(network.id, endpoint.mac.bytes()));
             }
 
-            let candidates = Candidates::of(state, network.id, own, &BTreeSet::new());
+            let candidates = Candidates::of(state, network.id, own, &BTreeSet::new()).with_all_labels(details);
             let containers = candidates.all().iter().map(|container| (container.endpoint, Identity::from(container)));
             let links = state.endpoints_of_network(network.id).filter(|endpoint| endpoint.is_host());
 

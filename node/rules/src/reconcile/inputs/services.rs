@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pontoon_model::host_link::HostLink;
 use pontoon_model::id::{EndpointId, NetworkId};
-use pontoon_model::object::{Endpoint, Family, Network, Sandbox};
+use pontoon_model::object::{Family, Network, Sandbox};
 use pontoon_model::port::{Port, Protocol};
 use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
@@ -87,7 +87,7 @@ impl ServiceInputs {
                 let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) else { continue };
 
                 // A return path needs the interface, which the engine may not have moved yet.
-                let has_interface = endpoint.is_placed() || is_reported_by_engine(endpoint, facts);
+                let has_interface = endpoint.is_placed();
                 let serves_routed = is_routed && has_interface;
                 // Routed clients can call any port, so such a container needs the rules also without a target port.
                 let targets = backends.local_targets.remove(&endpoint.id).or(serves_routed.then(BTreeSet::new));
@@ -153,7 +153,7 @@ impl ServiceInputs {
         let Site { state, node, names, facts, .. } = *site;
 
         // Many hosts add their filters only after Docker's start, because a port of `-p` is closed until then.
-        let awaits_engine = facts.awaits_engine && service_facts.containers.is_none() && site.has_engine();
+        let awaits_engine = facts.awaits_engine && site.has_engine();
 
         let mut host = Host {
             pattern: names.host_links(),
@@ -319,14 +319,6 @@ fn former_pools(state: &State, network: NetworkId) -> impl Iterator<Item = ((Net
             ((network, PoolKey::Former(address)), pool)
         })
     })
-}
-
-/// Returns whether this node's engine reports a running container with the endpoint.
-fn is_reported_by_engine(endpoint: &Endpoint, facts: &ContainerFacts) -> bool {
-    match (&facts.containers, &endpoint.engine_id) {
-        (Some(containers), Some(id)) => containers.contains_key(id),
-        _ => false,
-    }
 }
 
 /// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the

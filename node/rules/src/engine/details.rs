@@ -1,0 +1,125 @@
+//! The [`Details`] of Docker's containers.
+
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
+
+use crate::containers::details::{ContainerDetails, DetailChanges, Details, EndpointDetails};
+use crate::containers::facts::RunningContainer;
+use crate::containers::labels::limits;
+use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer};
+use crate::features::dns::Rank;
+
+/// Docker's default network. Docker's resolver has no names there.
+const DEFAULT_BRIDGE: &str = "bridge";
+
+/// Returns the changes that bring `details` up to the observation `now`. Containers that are the same in the previous
+/// observation `before` need no new details.
+pub fn detail_changes(details: &Details, before: &Observation, now: &Observation) -> DetailChanges {
+    let earlier = by_id(before);
+    let present = by_id(now);
+
+    let gone = details.containers().keys().filter(|id| !present.contains_key(id));
+    let mut changes: DetailChanges = gone.map(|id| (id.clone(), None)).collect();
+
+    let is_unchanged = |on: &SeenAttachment| before.inspected.get(&on.endpoint) == now.inspected.get(&on.endpoint);
+    for (id, container) in present {
+        if earlier.get(id) == Some(&container) && container.attachments.iter().all(is_unchanged) {
+            continue;
+        }
+
+        let new = container_details(now, container);
+        if details.containers().get(id).is_none_or(|old| **old != new) {
+            changes.insert(id.clone(), Some(new));
+        }
+    }
+    changes
+}
+
+fn by_id(observed: &Observation) -> BTreeMap<&String, &SeenContainer> {
+    observed.seen.containers.iter().map(|container| (&container.id, container)).collect()
+}
+
+/// Returns the details of a container, with its inspected endpoints.
+fn container_details(observed: &Observation, container: &SeenContainer) -> ContainerDetails {
+    let attachments = container.attachments.iter().filter(|_| !container.idle);
+    let mut inspected: Vec<_> =
+        attachments.filter_map(|on| Some((on, observed.inspected.get(&on.endpoint)?))).collect();
+    inspected.sort_by_key(|(attachment, facts)| rank(observed, attachment, facts));
+
+    let is_ours = |id: &str| observed.seen.networks.iter().any(|network| network.ours && network.id == id);
+    let endpoints = inspected.into_iter().map(|(attachment, facts)| EndpointDetails {
+        engine_id: attachment.endpoint.clone(),
+        network: attachment.name.clone(),
+        has_engine_names: !is_ours(&attachment.network) && attachment.name != DEFAULT_BRIDGE,
+        families: facts.families.clone(),
+        links: attachment.links.clone(),
+        container: RunningContainer {
+            id: container.id.clone(),
+            name: container.name.clone(),
+            aliases: attachment.aliases.clone(),
+            netns: facts.netns.clone(),
+            health: None,
+            labels: limits::usable(&container.name, &facts.labels),
+            stopping: facts.stopping,
+        },
+    });
+
+    ContainerDetails { name: container.name.clone(), is_running: !container.idle, endpoints: endpoints.collect() }
+}
+
+/// Returns the rank of a container's network.
+fn rank<'a>(observed: &Observation, attachment: &'a SeenAttachment, inspected: &Inspected) -> Rank<'a> {
+    let NetworkKind { internal, of_swarm } = observed.kinds.get(&attachment.network).copied().unwrap_or_default();
+    let gateways = if internal && !observed.internal_has_gateway { 0 } else { inspected.families.len() };
+
+    Rank {
+        of_swarm: Reverse(of_swarm),
+        priority: Reverse(inspected.priority),
+        internal,
+        gateways: Reverse(gateways),
+        name: &attachment.name,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+    use std::sync::Arc;
+
+    use pontoon_model::id::EndpointId;
+    use pontoon_model::object::Labels;
+
+    use super::*;
+    use crate::containers::compose;
+    use crate::containers::facts::ContainerFacts;
+    use crate::containers::labels::values::ContainerLabels;
+    use crate::features::policy::Policy;
+    use crate::fixtures::small_state;
+
+    #[test]
+    fn a_suggested_rule_selects_a_job_by_a_label_that_its_row_lacks() {
+        let mut state = small_state();
+        let job = state.endpoints.get_mut(&EndpointId(11)).unwrap();
+        job.engine_id = Some("run".to_owned());
+        job.container_id = Some("job".to_owned());
+        let job = job.clone();
+
+        let all = [(compose::SERVICE, "migrate"), (compose::ONE_OFF, "True")];
+        let effective: Labels = all.into_iter().map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let labels = Arc::new(ContainerLabels { effective, inherited: Vec::new() });
+        let attachments = vec![SeenAttachment { endpoint: "run".to_owned(), ..SeenAttachment::default() }];
+
+        let mut observed = Observation::default();
+        observed.seen.containers.push(SeenContainer { id: "job".to_owned(), attachments, ..SeenContainer::default() });
+        observed.inspected.insert("run".to_owned(), Inspected { labels, ..Inspected::default() });
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &observed));
+
+        let facts = ContainerFacts::default();
+        let policy = Policy::of(&state, &state.networks[&job.network], &facts, &BTreeSet::new());
+        assert_eq!(policy.identity(&job).selector(), "name=c11");
+
+        let selector = policy.with_all_labels(&details).identity(&job).selector();
+        assert_eq!(selector, "label=com.docker.compose.service=migrate");
+    }
+}
