@@ -12,9 +12,7 @@ use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_rules::containers::inventory::NetworkDescription;
 use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
 use pontoon_rules::containers::labels::values::ContainerLabels;
-use pontoon_rules::containers::seen::{
-    Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork,
-};
+use pontoon_rules::containers::seen::{NetworkKind, Observation, SeenContainer, SeenEngine, SeenNetwork};
 use pontoon_rules::containers::volumes;
 use pontoon_rules::dataplane::egress::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::dataplane::observed::HostFacts;
@@ -24,10 +22,8 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use serde_json::{Value, json};
 use thiserror::Error;
-use tracing::warn;
 
 use super::api::{Api, ApiError};
-use super::described::{Described, LocalContainer};
 use super::listed::{self, EndpointSettings, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 
@@ -113,14 +109,6 @@ pub(super) struct NetworkList {
     pub(super) networks: Vec<SeenNetwork>,
     /// Kinds of the networks, by id.
     kinds: BTreeMap<String, NetworkKind>,
-}
-
-/// Network namespace of a running container.
-pub(super) struct ContainerSandbox {
-    /// File of the namespace.
-    pub(super) netns: String,
-    /// True if the user has given the container a value for `tcp_mtu_probing`.
-    pub(super) has_own_probing: bool,
 }
 
 /// Connection to an engine.
@@ -214,6 +202,11 @@ impl Engine {
         !self.has_api(API_EXACT_ENDPOINT_COUNT)
     }
 
+    /// Returns whether the aliases in an inspection lack the short id and the host name.
+    pub(super) fn lacks_implicit_aliases(&self) -> bool {
+        self.has_api(API_ONLY_GIVEN_ALIASES)
+    }
+
     /// Returns whether the engine has at least version 1.`minor` of the API. A version of another form counts as newer.
     fn has_api(&self, minor: u32) -> bool {
         let own_minor = self.api_version.strip_prefix("1.").and_then(|text| text.parse::<u32>().ok());
@@ -270,91 +263,36 @@ impl Engine {
         Ok(seen)
     }
 
-    /// Lists networks and containers, with the names on all networks of Pontoon's containers. The engine's container
-    /// list lacks these names, so each new or renamed container needs one more request. Objects outside `scope` come
-    /// from `before`.
-    pub(super) async fn observe_after(
-        &self,
-        before: &Observation,
-        scope: &ScanScope,
-        reported: &impl Fn(&str) -> Labels,
-    ) -> Result<Observation, EngineError> {
+    /// Lists the objects in `scope`, and takes the others from `before`. The result has no facts from inspections yet.
+    pub(super) async fn list_after(&self, before: &Observation, scope: &ScanScope) -> Result<Observation, EngineError> {
         let NetworkList { networks, kinds } = match scope {
             ScanScope::Everything => self.networks().await?,
             _ => NetworkList { networks: before.seen.networks.clone(), kinds: before.kinds.clone() },
         };
-        let mut seen = match scope {
+        let seen = match scope {
             ScanScope::Only(ids) => self.updated(&before.seen, ids).await?,
             _ => self.containers(networks).await?,
         };
 
-        let needs_names = networks_with_names(&seen);
-        let known = attachments(before);
-        let known_ports: BTreeMap<_, _> =
-            before.seen.containers.iter().map(|old| (&old.id, &old.service.ports)).collect();
-        let mut inspected: BTreeMap<String, Inspected> = BTreeMap::new();
-
-        for container in &mut seen.containers {
-            // One inspection serves all endpoints of a container. `Some(None)`: the inspection has failed.
-            let mut inspection = None;
-
-            for attachment in container.attachments.iter_mut().filter(|attachment| !attachment.endpoint.is_empty()) {
-                let key = AttachmentKey { container: &container.name, endpoint: &attachment.endpoint };
-                let facts = if let Some(earlier) = known.get(&key)
-                    && let Some(facts) = before.inspected.get(&attachment.endpoint)
-                {
-                    attachment.aliases.clone_from(&earlier.aliases);
-                    attachment.links.clone_from(&earlier.links);
-                    Some(facts.clone())
-                } else if needs_names.contains(&attachment.network) {
-                    if inspection.is_none() {
-                        inspection = Some(self.inspect_for_names(&container.id, reported).await);
-                    }
-                    inspection.iter().flatten().find_map(|found| found.complete(attachment))
-                } else {
-                    continue;
-                };
-
-                if let Some(facts) = facts {
-                    inspected.insert(attachment.endpoint.clone(), facts);
-                } else {
-                    seen.unanswered.insert(attachment.endpoint.clone());
-                }
-            }
-
-            // The engine lists no ports for a container that has only internal networks.
-            if container.service.ports.is_empty() {
-                container.service.ports = match inspection.flatten() {
-                    Some(found) => found.exposed_ports(),
-                    None => known_ports.get(&container.id).copied().cloned().unwrap_or_default(),
-                };
-            }
-        }
-
         let internal_has_gateway = !self.has_api(API_INTERNAL_WITHOUT_GATEWAY);
-        Ok(Observation { seen, inspected, kinds, internal_has_gateway })
+        Ok(Observation { seen, inspected: BTreeMap::new(), kinds, internal_has_gateway })
     }
 
-    /// Inspects a container. A failure does not end the scan, because the container's network matters more than its
-    /// names. `reported` returns the labels that the cluster has for a container. Only those count if the image is
-    /// gone.
-    async fn inspect_for_names(&self, container: &str, reported: &impl Fn(&str) -> Labels) -> Option<Inspection> {
-        let log_failure = |error: &EngineError| warn!(container, %error, "cannot read the other names of a container");
-        let mut found = self.inspect(container).await.inspect_err(log_failure).ok().flatten()?;
-
-        let mut labels = std::mem::take(&mut found.config.labels);
-        if found.has_data() {
+    /// Returns the labels of a container that count. `reported` returns the labels that the cluster has for the
+    /// container. Only those count if the image is gone.
+    pub(super) async fn labels_of(
+        &self,
+        container: &Inspection,
+        reported: impl Fn() -> Labels,
+    ) -> Result<Arc<ContainerLabels>, EngineError> {
+        let mut labels = container.config.labels.clone();
+        if container.has_data() {
             volumes::add_mark(&mut labels);
         }
 
-        let image = if ContainerLabels::concern_pontoon(&labels) {
-            self.image_labels(&found.image).await.inspect_err(log_failure).ok()?
-        } else {
-            None
-        };
-
-        found.labels = own_labels(labels, image.as_ref(), || reported(container));
-        Some(found)
+        let image =
+            if ContainerLabels::concern_pontoon(&labels) { self.image_labels(&container.image).await? } else { None };
+        Ok(own_labels(labels, image.as_ref(), reported))
     }
 
     /// Returns the labels of an image; `None` if the image was gone at the first request.
@@ -381,13 +319,6 @@ impl Engine {
             Err(error) if error.is_not_found() => Ok(None),
             found => found.map(Some).map_err(failed(format!("inspect {container}"))),
         }
-    }
-
-    /// Inspects a container for discovery.
-    pub(super) async fn describe(&self, container: &str) -> Result<LocalContainer, EngineError> {
-        let found = self.api.get::<Described>(&format!("/containers/{}/json", encoded(container))).await;
-        let found = found.map_err(failed(format!("inspect {container}")))?;
-        Ok(found.into_container(self.has_api(API_ONLY_GIVEN_ALIASES)))
     }
 
     /// Lists the networks for discovery, by id.
@@ -435,16 +366,6 @@ impl Engine {
         let request = json!({ "Container": container, "EndpointConfig": settings });
         let operation = format!("connect {container} to {network}");
         self.api.call(Method::POST, &path, Some(request)).await.map(drop).map_err(failed(operation))
-    }
-
-    /// Returns the network namespace of a container; `None` unless the container runs.
-    pub(super) async fn sandbox(&self, container: &str) -> Result<Option<ContainerSandbox>, EngineError> {
-        let found = self.inspect(container).await?.filter(|found| !found.network_settings.sandbox_key.is_empty());
-
-        Ok(found.map(|found| ContainerSandbox {
-            netns: found.network_settings.sandbox_key,
-            has_own_probing: found.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing"),
-        }))
     }
 
     /// Creates a network, and returns the engine's id of the network.
@@ -560,39 +481,6 @@ pub(super) fn own_labels(
 /// Encodes a part of a request's path or query.
 pub(super) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
-}
-
-/// Returns the ids of the networks whose names matter: all networks of the containers on Pontoon's networks.
-fn networks_with_names(seen: &SeenEngine) -> BTreeSet<String> {
-    let ours: BTreeSet<&str> =
-        seen.networks.iter().filter(|network| network.ours).map(|network| network.id.as_str()).collect();
-    let is_ours =
-        |attachment: &SeenAttachment| !attachment.endpoint.is_empty() && ours.contains(attachment.network.as_str());
-    let clients = seen.containers.iter().filter(|container| container.attachments.iter().any(is_ours));
-
-    // A set of references first, so that each id is cloned only once.
-    let networks: BTreeSet<&String> =
-        clients.flat_map(|container| &container.attachments).map(|attachment| &attachment.network).collect();
-    networks.into_iter().cloned().collect()
-}
-
-/// Identity of an attachment from scan to scan. The key has the name, so that a renamed container is inspected again.
-#[derive(PartialEq, Eq, PartialOrd, Ord)]
-struct AttachmentKey<'a> {
-    /// Name of the container.
-    container: &'a str,
-    /// The engine's id of the endpoint.
-    endpoint: &'a str,
-}
-
-/// Returns the attachments of an observation.
-fn attachments(observed: &Observation) -> BTreeMap<AttachmentKey<'_>, &SeenAttachment> {
-    let entries = observed.seen.containers.iter().flat_map(|container| {
-        container.attachments.iter().map(move |attachment| {
-            (AttachmentKey { container: &container.name, endpoint: &attachment.endpoint }, attachment)
-        })
-    });
-    entries.collect()
 }
 
 /// Returns the request that creates a network of the cluster in an engine. The request has the original settings of the

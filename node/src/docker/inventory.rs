@@ -1,5 +1,5 @@
-//! Keeps the [`Inventory`] for discovery, while some network has discovery. The task inspects each container once after
-//! each change, beside the scans, so that discovery never delays the start of a container.
+//! Keeps the [`Inventory`] for discovery, while some network has discovery. The task runs beside the scans, so that
+//! discovery never delays the start of a container.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
@@ -8,17 +8,18 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
 use pontoon_rules::containers::inventory::{Description, Inventory, NetworkDescription};
-use pontoon_rules::containers::seen::{Observation, SeenContainer, SeenNetwork};
+use pontoon_rules::containers::seen::{Observation, SeenNetwork};
 use pontoon_store::model::discovery::ListedContainer;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use super::context::EngineSync;
-use super::described::LocalContainer;
-use super::engine::{Engine, EngineError, ScanScope};
+use super::described::{LocalContainer, describe};
+use super::engine::{Engine, EngineError};
+use super::inspections::{CachedInspection, Inspections};
+use super::scan::Scan;
 use crate::engine::ContainerProcess;
 use crate::periodic::changed;
 
@@ -29,25 +30,15 @@ const INSPECTION_TIMEOUT: Duration = Duration::from_secs(5);
 /// Delay before a failed inspection is repeated.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Keeps the inventory of one engine, for the time of one connection.
-#[derive(Debug)]
-pub(super) struct InventoryKeeper {
-    /// The latest scan; `None` while no network has discovery.
-    observed: watch::Sender<Option<Arc<Observation>>>,
-    /// Containers with events since their latest inspection. Two scans can be equal although an inspection between them
-    /// has seen another state.
-    touched: Mutex<BTreeSet<String>>,
-}
-
-/// The containers as far as they are inspected.
+/// The containers as far as they are described.
 #[derive(Default)]
-struct Inspections {
+struct Descriptions {
     /// Latest description of each container, by id.
     described: BTreeMap<String, Arc<Description>>,
     /// Processes of the running containers, by the id of the container.
     processes: BTreeMap<String, Arc<ContainerProcess>>,
-    /// Each container as the scan before its description had it. A container without an entry needs an inspection.
-    basis: BTreeMap<String, SeenContainer>,
+    /// Source of each description. A container without an entry needs a new description.
+    basis: BTreeMap<String, Arc<CachedInspection>>,
     /// Containers with an inspection in progress.
     running: BTreeSet<String>,
     /// Containers whose first inspection has not ended, successfully or not.
@@ -56,103 +47,83 @@ struct Inspections {
     signalled: BTreeSet<String>,
 }
 
-impl InventoryKeeper {
-    pub(super) fn new() -> Self {
-        Self { observed: watch::Sender::new(None), touched: Mutex::default() }
-    }
-
-    /// Takes the result of a scan.
-    pub(super) fn scanned(&self, observed: &Arc<Observation>, scope: &ScanScope) {
-        if self.observed.borrow().is_none() {
-            return;
+/// Keeps the inventory whenever some network has discovery.
+pub(super) async fn follow(
+    sync: &EngineSync,
+    engine: &Engine,
+    mut scans: watch::Receiver<Scan>,
+) -> Result<Infallible, EngineError> {
+    loop {
+        if !sync.member.replica().has_discovery() {
+            sync.facts.inventory.send_if_modified(|inventory| inventory.take().is_some());
+            until_discovery_is(sync, true).await;
         }
 
-        if let ScanScope::Only(ids) = scope {
-            self.touched.lock().extend(ids.iter().cloned());
-        }
-        self.observed.send_replace(Some(observed.clone()));
-    }
-
-    /// Keeps the inventory whenever some network has discovery. `latest` returns the latest scan.
-    pub(super) async fn follow(
-        &self,
-        sync: &EngineSync,
-        engine: &Engine,
-        latest: impl Fn() -> Arc<Observation>,
-    ) -> Result<Infallible, EngineError> {
-        loop {
-            if !sync.member.replica().has_discovery() {
-                self.observed.send_replace(None);
-                sync.facts.inventory.send_if_modified(|inventory| inventory.take().is_some());
-                until_discovery_is(sync, true).await;
-            }
-
-            self.observed.send_replace(Some(latest()));
-            tokio::select! {
-                failure = self.keep(sync, engine) => return failure,
-                () = until_discovery_is(sync, false) => {}
-            }
-        }
-    }
-
-    async fn keep(&self, sync: &EngineSync, engine: &Engine) -> Result<Infallible, EngineError> {
-        let mut scans = self.observed.subscribe();
-        let mut inspections = Inspections::default();
-        let mut answers = FuturesUnordered::new();
-        let mut networks = BTreeMap::new();
-        let mut seen_networks: Option<Vec<SeenNetwork>> = None;
-
-        loop {
-            let observed = scans.borrow_and_update().clone().unwrap_or_default();
-            if seen_networks.is_none() {
-                inspections.untried = observed.seen.containers.iter().map(|container| container.id.clone()).collect();
-            }
-            if seen_networks.as_ref() != Some(&observed.seen.networks) {
-                networks = engine.describe_networks().await?;
-                seen_networks = Some(observed.seen.networks.clone());
-            }
-
-            let touched = std::mem::take(&mut *self.touched.lock());
-            for container in inspections.begin(&observed, &touched) {
-                answers.push(inspect(engine, container));
-            }
-            inspections.note_signals(&observed);
-
-            // A part of the containers would look like the end of the others.
-            if inspections.untried.is_empty() {
-                sync.facts.processes.lock().clone_from(&inspections.processes);
-                publish(sync, inspections.inventory(&networks));
-            }
-
-            tokio::select! {
-                _ = scans.changed() => {}
-                Some((id, found)) = answers.next() => inspections.end(id, found),
-            }
+        tokio::select! {
+            failure = keep(sync, engine, &mut scans) => return failure,
+            () = until_discovery_is(sync, false) => {}
         }
     }
 }
 
-impl Inspections {
-    /// Forgets the removed containers. Returns the ids of the containers to inspect now.
-    fn begin(&mut self, observed: &Observation, touched: &BTreeSet<String>) -> Vec<String> {
-        let present: BTreeMap<&String, &SeenContainer> =
-            observed.seen.containers.iter().map(|container| (&container.id, container)).collect();
+async fn keep(
+    sync: &EngineSync,
+    engine: &Engine,
+    scans: &mut watch::Receiver<Scan>,
+) -> Result<Infallible, EngineError> {
+    let mut descriptions = Descriptions::default();
+    let mut answers = FuturesUnordered::new();
+    let mut networks = BTreeMap::new();
+    let mut seen_networks: Option<Vec<SeenNetwork>> = None;
+
+    loop {
+        let Scan { observed, inspections, .. } = scans.borrow_and_update().clone();
+        if seen_networks.is_none() {
+            descriptions.untried = inspections.entries.keys().cloned().collect();
+        }
+        if seen_networks.as_ref() != Some(&observed.seen.networks) {
+            networks = engine.describe_networks().await?;
+            seen_networks = Some(observed.seen.networks.clone());
+        }
+
+        for id in descriptions.begin(&inspections) {
+            answers.push(inspect(engine, inspections.entries[&id].clone(), id));
+        }
+        descriptions.note_signals(&observed);
+
+        // A part of the containers would look like the end of the others.
+        if descriptions.untried.is_empty() {
+            sync.facts.processes.lock().clone_from(&descriptions.processes);
+            publish(sync, descriptions.inventory(&networks));
+        }
+
+        tokio::select! {
+            _ = scans.changed() => {}
+            Some((id, found)) = answers.next() => descriptions.end(id, found),
+        }
+    }
+}
+
+impl Descriptions {
+    /// Forgets the removed containers. Returns the ids of the containers to describe now.
+    fn begin(&mut self, inspections: &Inspections) -> Vec<String> {
+        let present = &inspections.entries;
         self.described.retain(|id, _| present.contains_key(id));
         self.processes.retain(|id, _| present.contains_key(id));
         self.untried.retain(|id| present.contains_key(id));
-        self.basis.retain(|id, basis| !touched.contains(id) && present.get(id).is_some_and(|now| *now == basis));
+        self.basis.retain(|id, basis| present.get(id).is_some_and(|now| Arc::ptr_eq(now, basis)));
 
-        let mut due: Vec<&SeenContainer> = present.into_values().collect();
-        due.retain(|container| !self.basis.contains_key(&container.id) && !self.running.contains(&container.id));
+        let is_due = |id: &&String| !self.basis.contains_key(*id) && !self.running.contains(*id);
+        let mut due: Vec<String> = present.keys().filter(is_due).cloned().collect();
         // Containers that fail again and again must leave places for the first inspection of the others.
-        due.sort_by_key(|container| !self.untried.contains(&container.id));
+        due.sort_by_key(|id| !self.untried.contains(id));
         due.truncate(MAX_INSPECTIONS - self.running.len());
 
-        for container in &due {
-            self.running.insert(container.id.clone());
-            self.basis.insert(container.id.clone(), SeenContainer::clone(container));
+        for id in &due {
+            self.running.insert(id.clone());
+            self.basis.insert(id.clone(), present[id].clone());
         }
-        due.into_iter().map(|container| container.id.clone()).collect()
+        due
     }
 
     /// Records the result of an inspection. After a failure, the earlier description stays until the next attempt.
@@ -202,10 +173,11 @@ impl Inspections {
 }
 
 /// Inspects a container. Returns its id, and no description if the inspection must be repeated.
-async fn inspect(engine: &Engine, id: String) -> (String, Option<LocalContainer>) {
-    match timeout(INSPECTION_TIMEOUT, engine.describe(&id)).await {
-        Ok(Ok(container)) => return (id, Some(container)),
+async fn inspect(engine: &Engine, entry: Arc<CachedInspection>, id: String) -> (String, Option<LocalContainer>) {
+    match timeout(INSPECTION_TIMEOUT, entry.get(engine)).await {
+        Ok(Ok(Some(found))) => return (id, Some(describe(found, engine.lacks_implicit_aliases()))),
         // The next scan ends the attempts for a removed container.
+        Ok(Ok(None)) => {}
         Ok(Err(error)) => debug!(%error, "cannot read a container for discovery"),
         Err(_) => debug!(container = id, "Docker does not describe a container for discovery in time"),
     }
@@ -234,14 +206,17 @@ async fn until_discovery_is(sync: &EngineSync, is_on: bool) {
 #[cfg(test)]
 mod tests {
     use pontoon_rules::containers::inventory::Attachment;
-    use pontoon_rules::containers::seen::Inspected;
+    use pontoon_rules::containers::seen::{Inspected, SeenContainer};
 
     use super::*;
+    use crate::docker::engine::ScanScope;
 
-    /// Returns a scan with the container `web`, and the inspections after that scan.
-    fn inspected() -> (Observation, Inspections) {
+    /// Returns a scan with the container `web`, its inspections, and the descriptions after that scan.
+    fn described() -> (Observation, Inspections, Descriptions) {
         let mut observed = Observation::default();
         observed.seen.containers.push(SeenContainer { id: "web".into(), ..SeenContainer::default() });
+        let mut inspections = Inspections::default();
+        inspections.follow(&observed.seen.containers, &ScanScope::Everything);
 
         let attachment = Attachment { endpoint_id: "endpoint".into(), ..Attachment::default() };
         let description = Description {
@@ -250,22 +225,22 @@ mod tests {
             ..Description::default()
         };
 
-        let mut inspections = Inspections::default();
-        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), ["web"]);
-        inspections.end("web".into(), Some(LocalContainer { description, ..LocalContainer::default() }));
-        (observed, inspections)
+        let mut descriptions = Descriptions::default();
+        assert_eq!(descriptions.begin(&inspections), ["web"]);
+        descriptions.end("web".into(), Some(LocalContainer { description, ..LocalContainer::default() }));
+        (observed, inspections, descriptions)
     }
 
     #[test]
     fn a_container_is_stopping_from_its_signal_to_the_end_of_its_run() {
-        let (mut observed, mut inspections) = inspected();
+        let (mut observed, _, mut descriptions) = described();
 
         let mut status_with = |stopping: Option<bool>| {
             let facts =
                 stopping.map(|stopping| ("endpoint".to_owned(), Inspected { stopping, ..Inspected::default() }));
             observed.inspected = facts.into_iter().collect();
-            inspections.note_signals(&observed);
-            inspections.inventory(&BTreeMap::new()).containers["web"].listed.status.clone()
+            descriptions.note_signals(&observed);
+            descriptions.inventory(&BTreeMap::new()).containers["web"].listed.status.clone()
         };
 
         // The third scan has lost the endpoint. The last one knows that the signal was for an earlier run.
@@ -275,15 +250,16 @@ mod tests {
 
     #[test]
     fn a_container_is_inspected_again_after_an_event_or_a_failure_and_keeps_its_description() {
-        let (observed, mut inspections) = inspected();
-        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), [""; 0]);
-        assert_eq!(inspections.begin(&observed, &["web".into()].into()), ["web"]);
+        let (observed, mut inspections, mut descriptions) = described();
+        assert_eq!(descriptions.begin(&inspections), [""; 0]);
+        inspections.follow(&observed.seen.containers, &ScanScope::of("web"));
+        assert_eq!(descriptions.begin(&inspections), ["web"]);
 
-        inspections.end("web".into(), None);
-        assert_eq!(inspections.begin(&observed, &BTreeSet::new()), ["web"]);
-        assert!(inspections.described.contains_key("web"));
+        descriptions.end("web".into(), None);
+        assert_eq!(descriptions.begin(&inspections), ["web"]);
+        assert!(descriptions.described.contains_key("web"));
 
-        inspections.begin(&Observation::default(), &BTreeSet::new());
-        assert!(inspections.described.is_empty());
+        descriptions.begin(&Inspections::default());
+        assert!(descriptions.described.is_empty());
     }
 }

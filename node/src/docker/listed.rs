@@ -3,14 +3,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
-use std::sync::Arc;
 
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
 use pontoon_proto::v1::ContainerRun;
 use pontoon_rules::containers::ineffective::ContainerSettings;
+use pontoon_rules::containers::inventory::Binding;
 use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
-use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{Inspected, Links, SeenAttachment, SeenContainer, SeenNetwork};
 use pontoon_rules::containers::volumes::may_have_data;
 use pontoon_rules::engine::is_name;
@@ -18,7 +17,7 @@ use pontoon_store::model::container::{Health, HealthAndPorts};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
 use pontoon_store::model::port::Protocol;
-use serde::de::DeserializeOwned;
+use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Value;
 
@@ -126,6 +125,9 @@ pub(super) struct NetworkSettings {
     pub(super) sandbox_key: String,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) networks: BTreeMap<String, Option<EndpointSettings>>,
+    /// Empty in a list. A port that is only exposed has no bindings.
+    #[serde(deserialize_with = "none_is_empty")]
+    pub(super) ports: BTreeMap<String, Option<Vec<Binding>>>,
 }
 
 /// A container's connection to a network. Only the user's settings are serialised: the others describe one run.
@@ -136,21 +138,29 @@ pub(super) struct EndpointSettings {
     ipam_config: Value,
     #[serde(deserialize_with = "none_is_empty")]
     links: Vec<String>,
-    #[serde(deserialize_with = "none_is_empty")]
-    pub(super) aliases: Vec<String>,
+    /// Discovery repeats the engine's choice between `null` and an empty list.
+    pub(super) aliases: Option<Vec<String>>,
     driver_opts: Value,
     gw_priority: i64,
     /// All names, since version 25. From version 26 on, only this field has the host name.
     #[serde(rename = "DNSNames", deserialize_with = "none_is_empty", skip_serializing)]
     dns_names: Vec<String>,
     #[serde(rename = "NetworkID", skip_serializing)]
-    network_id: String,
+    pub(super) network_id: String,
     #[serde(rename = "EndpointID", skip_serializing)]
     pub(super) endpoint_id: String,
     #[serde(rename = "IPAddress", skip_serializing)]
-    address: String,
+    pub(super) address: String,
+    #[serde(rename = "IPPrefixLen", skip_serializing)]
+    pub(super) prefix_length: u8,
+    #[serde(skip_serializing)]
+    pub(super) gateway: String,
     #[serde(rename = "GlobalIPv6Address", skip_serializing)]
-    address_ipv6: String,
+    pub(super) address_ipv6: String,
+    #[serde(rename = "GlobalIPv6PrefixLen", skip_serializing)]
+    pub(super) prefix_length_ipv6: u8,
+    #[serde(rename = "IPv6Gateway", skip_serializing)]
+    pub(super) gateway_ipv6: String,
     #[serde(skip_serializing)]
     pub(super) mac_address: String,
 }
@@ -171,9 +181,10 @@ impl EndpointSettings {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Inspection {
-    id: String,
-    name: String,
-    restart_count: u64,
+    pub(super) id: String,
+    pub(super) name: String,
+    pub(super) created: String,
+    pub(super) restart_count: u64,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) state: ContainerState,
     #[serde(deserialize_with = "none_is_empty")]
@@ -185,21 +196,18 @@ pub(super) struct Inspection {
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) config: Config,
     #[serde(deserialize_with = "readable")]
-    mounts: Vec<Mount>,
-    /// Labels that count. `Engine::inspect_for_names` sets them.
-    #[serde(skip)]
-    pub(super) labels: Arc<ContainerLabels>,
+    pub(super) mounts: Vec<Mount>,
 }
 
 /// Mount of a container.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-struct Mount {
+pub(super) struct Mount {
     /// A word such as `volume`, `bind` or `tmpfs`.
     #[serde(rename = "Type")]
     kind: String,
     /// Path on the host.
-    source: String,
+    pub(super) source: String,
     #[serde(rename = "RW")]
     is_writable: bool,
 }
@@ -212,17 +220,22 @@ pub(super) struct Image {
     pub(super) config: Config,
 }
 
-/// Settings that a container inherits from its image.
+/// Settings of a container, or of an image.
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Config {
+    pub(super) hostname: String,
+    /// Name of the image.
+    pub(super) image: String,
+    /// In seconds. Negative: no limit.
+    pub(super) stop_timeout: Option<i64>,
     #[serde(deserialize_with = "none_is_empty")]
     pub(super) labels: Labels,
     #[serde(deserialize_with = "none_is_empty")]
     stop_signal: String,
     /// The keys are ports such as `80/tcp`.
     #[serde(deserialize_with = "none_is_empty")]
-    exposed_ports: BTreeMap<String, Value>,
+    pub(super) exposed_ports: BTreeMap<String, IgnoredAny>,
 }
 
 /// Returns the number of a stop signal such as `SIGQUIT`, `quit`, `3` or `SIGRTMIN+3` (moby: sys/signal).
@@ -254,10 +267,11 @@ pub(super) struct ContainerState {
     pub(super) status: String,
     pub(super) running: bool,
     pub(super) pid: u32,
-    exit_code: i64,
+    pub(super) exit_code: i64,
     #[serde(rename = "OOMKilled")]
     out_of_memory: bool,
-    started_at: String,
+    pub(super) started_at: String,
+    pub(super) finished_at: String,
     /// Reason why the latest start has failed; empty after a successful start.
     pub(super) error: String,
     #[serde(deserialize_with = "none_is_empty")]
@@ -268,6 +282,8 @@ pub(super) struct ContainerState {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct HealthChecks {
+    /// A word such as `healthy`; empty without a check.
+    pub(super) status: String,
     #[serde(deserialize_with = "readable")]
     log: Vec<HealthCheck>,
 }
@@ -470,7 +486,7 @@ impl Inspection {
     /// Returns the aliases and the further DNS names of an endpoint, without the name of the container.
     fn given_aliases(&self, endpoint: &EndpointSettings) -> Vec<String> {
         let further = endpoint.dns_names.iter().filter(|name| self.name.strip_prefix('/') != Some(name));
-        endpoint.aliases.iter().chain(further).cloned().collect()
+        endpoint.aliases.iter().flatten().chain(further).cloned().collect()
     }
 
     /// Returns the aliases of an endpoint that the cluster cannot store.
@@ -483,8 +499,8 @@ impl Inspection {
         aliases
     }
 
-    /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts. Returns
-    /// `None` if the container no longer has the endpoint.
+    /// Adds the aliases and links to an endpoint of the container, and returns the endpoint's other facts, without
+    /// the labels. Returns `None` if the container no longer has the endpoint.
     pub(super) fn complete(&self, attachment: &mut SeenAttachment) -> Option<Inspected> {
         let mut endpoints = self.network_settings.networks.values().flatten();
         let settings = endpoints.find(|settings| settings.endpoint_id == attachment.endpoint)?;
@@ -498,15 +514,14 @@ impl Inspection {
             netns: self.network_settings.sandbox_key.clone(),
             priority: settings.gw_priority,
             families,
-            labels: self.labels.clone(),
             stop_signal: signal_number(&self.config.stop_signal),
-            stopping: false,
+            ..Inspected::default()
         })
     }
 }
 
 /// Parses an exposed port such as `53/udp` or `80`.
-pub(super) fn parse_port(text: &str) -> Option<Port> {
+fn parse_port(text: &str) -> Option<Port> {
     let (number, protocol) = text.split_once('/').unwrap_or((text, "tcp"));
     Some(Port { private_port: number.parse().ok()?, protocol: protocol.to_ascii_lowercase(), ..Port::default() })
 }

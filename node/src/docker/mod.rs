@@ -9,6 +9,7 @@
 //! - `exits`: containers that end by themselves
 //! - `ignored`: settings of containers that have no effect
 //! - `inventory`: the details of the containers that discovery serves
+//! - `scan`: the result of a scan; `inspections` is its cache of inspections
 //! - `context`: dependencies of the sync loop
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
@@ -46,6 +47,7 @@ pub(crate) mod foreign;
 mod handles;
 mod identity;
 mod ignored;
+mod inspections;
 mod inventory;
 mod ipam;
 mod leave;
@@ -57,6 +59,7 @@ mod ports;
 pub(crate) mod rejoin;
 mod revive;
 pub(crate) mod runs;
+mod scan;
 mod start;
 mod starter;
 mod stored;

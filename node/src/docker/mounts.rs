@@ -24,9 +24,9 @@ struct MountingContainer {
 /// Mount of a container.
 #[derive(Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
-pub(super) struct Mount {
+struct Mount {
     /// Path on the host.
-    pub(super) source: PathBuf,
+    source: PathBuf,
     /// Path in the container.
     destination: PathBuf,
 }

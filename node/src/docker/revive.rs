@@ -21,7 +21,8 @@ use crate::member::Member;
 
 /// Time for the engine to record a failed start.
 const RECORDING_TIME: Duration = Duration::from_secs(1);
-/// Parts of the engine's own errors for a plugin that does not answer (moby: pkg/plugins).
+/// Parts of the engine's own errors for a plugin that does not answer (moby: pkg/plugins). A start that has not
+/// reached pontoond leaves no other trace, and the engine's state has no code for the cause.
 const UNREACHED: [&str; 3] = ["/NetworkDriver.", "/IpamDriver.", "plugin \"pontoon\" not found"];
 
 /// Treatment of a stopped container.
@@ -68,6 +69,7 @@ pub(super) async fn run(
                 continue;
             }
 
+            // A failed start has no event and leaves the list as it was, so a cached inspection can be too old.
             let Some(found) = engine.inspect(&container.id).await? else { continue };
             let Some(cure) = cure(&found).filter(|_| !is_displaced(&sync.member, &container.id)) else { continue };
 

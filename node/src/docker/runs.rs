@@ -57,7 +57,7 @@ async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
     for container in Vec::from_iter(candidates.take(MAX_INSPECTIONS)) {
         let Ok(Some(found)) = engine.inspect(&container.id).await else { continue };
         let endpoints = found.network_settings.networks.values().flatten();
-        let mut aliases = endpoints.flat_map(|endpoint| &endpoint.aliases);
+        let mut aliases = endpoints.flat_map(|endpoint| endpoint.aliases.iter().flatten());
         if !is_called(container, name) && !aliases.any(|alias| alias.eq_ignore_ascii_case(name)) {
             continue;
         }

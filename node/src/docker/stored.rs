@@ -48,7 +48,7 @@ impl StoredContainer {
     /// network has none there yet.
     pub(super) fn aliases(&self, keys: [&str; 2]) -> Vec<String> {
         let settings = keys.iter().find_map(|key| self.network_settings.networks.get(*key)?.as_ref());
-        let given = settings.into_iter().flat_map(|settings| &settings.aliases);
+        let given = settings.into_iter().flat_map(|settings| settings.aliases.iter().flatten());
 
         // The engine makes the host name an alias during the start.
         given.chain([&self.config.hostname]).cloned().collect()

@@ -26,10 +26,11 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::context::EngineSync;
-use super::engine::{ContainerSandbox, Engine, EngineError, ScanScope};
+use super::engine::{Engine, EngineError, ScanScope};
 use super::ipam::facts_now;
 use super::revive;
-use super::watcher::{DEBOUNCE, EngineWatcher, SCAN_INTERVAL, Scan};
+use super::scan::Scan;
+use super::watcher::{DEBOUNCE, EngineWatcher, SCAN_INTERVAL};
 use crate::backoff::Backoff;
 use crate::error::DaemonError;
 use crate::kernel;
@@ -293,8 +294,8 @@ impl Passes<'_> {
             }
 
             has_executed = true;
-            let observed = self.scans.borrow().observed.clone();
-            match execute(self.sync, self.engine, &observed.seen, &step).await {
+            let scan = self.scans.borrow().clone();
+            match execute(self.sync, self.engine, &scan, &step).await {
                 Ok(()) => self.failed_steps.succeeded(&step),
                 Err(error) => {
                     warn!(%step, %error, "failed");
@@ -369,7 +370,9 @@ async fn propose(sync: &EngineSync, command: Command) -> Result<(), DaemonError>
 }
 
 /// Executes one step of a plan.
-async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &EngineStep) -> Result<(), SyncError> {
+async fn execute(sync: &EngineSync, engine: &Engine, scan: &Scan, step: &EngineStep) -> Result<(), SyncError> {
+    let seen = &scan.observed.seen;
+
     match step {
         EngineStep::Name { network, id, name, labels, written } => {
             // The user may have removed the network since the plan.
@@ -401,7 +404,8 @@ async fn execute(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, step: &E
         EngineStep::Spares(_) => Ok(()),
         EngineStep::Forget { endpoint, .. } => Ok(forget(&sync.member, *endpoint).await?),
         EngineStep::Place { endpoint, name, container_id, aliases, ports, service } => {
-            let Some(Placement { sandbox, ifname }) = placement(sync, engine, endpoint, container_id).await? else {
+            let Some(Placement { sandbox, ifname }) = placement(sync, engine, scan, endpoint, container_id).await?
+            else {
                 // The engine has not moved the interface yet. The start event triggers another scan.
                 return Ok(());
             };
@@ -436,17 +440,23 @@ async fn forget(member: &Member, endpoint: EndpointId) -> Result<(), DaemonError
 async fn placement(
     sync: &EngineSync,
     engine: &Engine,
+    scan: &Scan,
     endpoint: &Endpoint,
     container_id: &str,
 ) -> Result<Option<Placement>, SyncError> {
     if let Some(known) = &endpoint.placement {
         return Ok(Some(known.clone()));
     }
-    let Some(container) = engine.sandbox(container_id).await? else { return Ok(None) };
+    let Some(container) = scan.inspections.of(engine, container_id).await? else { return Ok(None) };
+    let netns = container.network_settings.sandbox_key.clone();
+    if netns.is_empty() {
+        return Ok(None);
+    }
 
+    let has_own_probing = container.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing");
     let names = sync.names.clone();
     let id = endpoint.id;
-    let found = tokio::task::spawn_blocking(move || find_interface(&names, id, &container)).await;
+    let found = tokio::task::spawn_blocking(move || find_interface(&names, id, &netns, has_own_probing)).await;
     found.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
 }
 
@@ -454,13 +464,13 @@ async fn placement(
 fn find_interface(
     names: &KernelNames,
     endpoint: EndpointId,
-    container: &ContainerSandbox,
+    netns: &str,
+    has_own_probing: bool,
 ) -> Result<Option<Placement>, SyncError> {
-    let placed =
-        kernel::placed(names, endpoint, &container.netns).map_err(|error| SyncError::Problems(error.to_string()))?;
+    let placed = kernel::placed(names, endpoint, netns).map_err(|error| SyncError::Problems(error.to_string()))?;
     let Some((sandbox, ifname)) = placed else { return Ok(None) };
 
-    if !container.has_own_probing {
+    if !has_own_probing {
         kernel::enable_mtu_probing(&sandbox);
     }
     Ok(Some(Placement { sandbox, ifname }))

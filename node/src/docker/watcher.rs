@@ -1,7 +1,7 @@
 //! Scans the engine after its events, and at regular intervals. A scan never waits for the cluster. The sync loop
 //! writes its result into the rows.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::mem;
 use std::sync::Arc;
@@ -22,10 +22,10 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
-use super::foreign;
-use super::ignored::IgnoredSettings;
-use super::inventory::InventoryKeeper;
+use super::inspections::Inspections;
 use super::listed::Event;
+use super::scan::{Runs, Scan, complete};
+use super::{foreign, ignored, inventory};
 
 /// Interval between full scans of the engine. The engine drops events for a slow subscriber.
 pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -33,20 +33,6 @@ pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(30);
 pub(super) const DEBOUNCE: Duration = Duration::from_millis(15);
 /// Delay of the warnings about ignored settings after a scan. Containers that end within this time need no inspection.
 const WARNING_DELAY: Duration = Duration::from_secs(1);
-
-/// Result of the latest scan.
-#[derive(Debug, Clone)]
-pub(super) struct Scan {
-    /// Networks and containers.
-    pub(super) observed: Arc<Observation>,
-    /// Start of the latest full scan: a scan with [`ScanScope::Everything`].
-    pub(super) last_full: Instant,
-    /// Runs that have begun before the scan.
-    pub(super) runs: Arc<Runs>,
-}
-
-/// Number of starts of each container since the connection, by id.
-pub(super) type Runs = BTreeMap<String, u64>;
 
 /// Watcher of one engine, for the time of one connection.
 pub(super) struct EngineWatcher<'a> {
@@ -57,7 +43,6 @@ pub(super) struct EngineWatcher<'a> {
     scanning: Mutex<()>,
     pending: PendingEvents,
     exits: ExitQueue,
-    inventory: InventoryKeeper,
     /// Begin of the connection. The engine's log of health checks before this time can be outdated.
     connected: Timestamp,
 }
@@ -65,16 +50,19 @@ pub(super) struct EngineWatcher<'a> {
 impl<'a> EngineWatcher<'a> {
     /// Creates a watcher, and runs the first scan.
     pub(super) async fn new(sync: &'a EngineSync, engine: &'a Engine) -> Result<Self, EngineError> {
-        let latest =
-            watch::Sender::new(Scan { observed: Arc::default(), last_full: Instant::now(), runs: Arc::default() });
+        let empty = Scan {
+            observed: Arc::default(),
+            inspections: Arc::default(),
+            last_full: Instant::now(),
+            runs: Arc::default(),
+        };
         let watcher = Self {
             sync,
             engine,
-            latest,
+            latest: watch::Sender::new(empty),
             scanning: Mutex::new(()),
             pending: PendingEvents::default(),
             exits: ExitQueue::default(),
-            inventory: InventoryKeeper::new(),
             connected: Timestamp::now(),
         };
 
@@ -96,20 +84,23 @@ impl<'a> EngineWatcher<'a> {
         let copies = self.copy_ids();
         let runs = self.pending.runs.lock().clone();
 
+        let mut observed = self.engine.list_after(&before.observed, &scope).await?;
+        let mut inspections = Inspections::clone(&before.inspections);
+        inspections.follow(&observed.seen.containers, &scope);
+
         let reported = |id: &str| self.sync.facts.reported_labels(&member.view(), id);
-        let mut observed = self.engine.observe_after(&before.observed, &scope, &reported).await?;
+        complete(&mut observed, &before.observed, self.engine, &inspections, reported).await;
         self.pending.mark_stopping(&mut observed);
         self.keep_health(&mut observed.seen).await;
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
 
         self.publish(&before.observed, &observed);
-        self.inventory.scanned(&observed, &scope);
         let containers = &observed.seen.containers;
         let is_stopped = |id: &str| containers.iter().any(|container| container.id == id && container.stopped);
         member.warnings.retain(Code::ContainerUnstarted, is_stopped);
 
         let last_full = if scope == ScanScope::Everything { begun } else { before.last_full };
-        self.latest.send_replace(Scan { observed, last_full, runs });
+        self.latest.send_replace(Scan { observed, inspections: Arc::new(inspections), last_full, runs });
         Ok(())
     }
 
@@ -152,7 +143,7 @@ impl<'a> EngineWatcher<'a> {
                 continue;
             }
 
-            // Within the start period, failed checks show only in the log. After an error, the next scan asks again.
+            // Within the start period, failed checks show only in the log, and have no event. After an error, the next scan asks again.
             let inspection = self.engine.inspect(&container.id).await.ok().flatten();
             if !inspection.is_some_and(|found| found.state.health.has_failed_since(self.connected)) {
                 container.service.health = Some(Health::Healthy);
@@ -167,7 +158,7 @@ impl<'a> EngineWatcher<'a> {
         tokio::select! {
             biased;
             failure = self.keep_scanning() => failure,
-            failure = self.inventory.follow(self.sync, self.engine, || self.latest.borrow().observed.clone()) => failure,
+            failure = inventory::follow(self.sync, self.engine, self.scans()) => failure,
             never = self.warn_of_ignored_settings() => Ok(never),
             never = self.exits.follow(self.engine, &self.sync.member, ended) => Ok(never),
         }
@@ -175,12 +166,11 @@ impl<'a> EngineWatcher<'a> {
 
     async fn warn_of_ignored_settings(&self) -> Infallible {
         let mut scans = self.scans();
-        let mut ignored = IgnoredSettings::default();
 
         loop {
             sleep(WARNING_DELAY).await;
-            let observed = scans.borrow_and_update().observed.clone();
-            let warnings = ignored.warnings(self.engine, &observed).await;
+            let scan = scans.borrow_and_update().clone();
+            let warnings = ignored::warnings(self.engine, &scan).await;
             self.sync.member.warnings.set_texts(Code::SettingIgnored, warnings);
 
             // The sender lives as long as this watcher.

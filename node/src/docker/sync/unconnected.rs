@@ -17,8 +17,8 @@ use super::sidecars::Sidecars;
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::docker::revive::is_displaced;
+use crate::docker::scan::{Runs, Scan};
 use crate::docker::start::Starting;
-use crate::docker::watcher::{Runs, Scan};
 use crate::error::DaemonError;
 use crate::kernel;
 
