@@ -5,9 +5,11 @@ mod maps;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
+use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
-use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
+use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
+use aya::programs::{LinkOrder, ProgramError, ProgramFd, SchedClassifier, TcAttachType};
 use aya::{Ebpf, Pod};
 use pontoon_rules::dataplane::object::{Accelerator, Key, Object, Shortcut};
 
@@ -27,8 +29,11 @@ static OBJECT: &[u8] = aya::include_bytes_aligned!("../../bpf/forward.o");
 const LOOPBACK: u32 = 1;
 
 /// Program in the kernel.
+#[derive(Clone)]
 struct LoadedProgram {
-    fd: ProgramFd,
+    /// Name of the function in `forward.c`.
+    name: &'static str,
+    fd: Arc<ProgramFd>,
     id: u32,
 }
 
@@ -56,6 +61,10 @@ pub(super) struct FastPath {
     tunnel_filter: LoadedProgram,
     /// Filter that records the flows that a policy has passed.
     passed_filter: LoadedProgram,
+    /// TCX links, which take the place of the filters at ports without a qdisc.
+    tcx_links: BTreeMap<Hook, SchedClassifierLink>,
+    /// The loaded object file, through which aya creates a link.
+    object: Ebpf,
 }
 
 impl FastPath {
@@ -72,6 +81,8 @@ impl FastPath {
             shortcuts: take_map(&mut object, "SHORTCUTS")?,
             counters: take_map(&mut object, "COUNTERS")?,
             programs: take_map(&mut object, "PROGRAMS")?,
+            tcx_links: BTreeMap::new(),
+            object,
         };
 
         let mut trial = Namespace::unnamed().map_err(failed("test a tc filter"))?;
@@ -99,10 +110,10 @@ impl FastPath {
     }
 
     /// Returns the filters that an accelerator needs at the port with this index.
-    fn filters(&self, port: u32, accelerator: &Accelerator) -> impl Iterator<Item = (Hook, &LoadedProgram)> {
+    fn filters(&self, port: u32, accelerator: &Accelerator) -> Vec<(Hook, LoadedProgram)> {
         let ingress = if accelerator.mac.is_some() { &self.port_filter } else { &self.tunnel_filter };
-        let egress = accelerator.policed.then_some((Hook::Egress(port), &self.passed_filter));
-        std::iter::once((Hook::Ingress(port), ingress)).chain(egress)
+        let egress = accelerator.policed.then(|| (Hook::Egress(port), self.passed_filter.clone()));
+        std::iter::once((Hook::Ingress(port), ingress.clone())).chain(egress).collect()
     }
 
     /// Returns the accelerators and the shortcuts. Deletes the entries of ports that no longer exist, as the kernel
@@ -119,14 +130,15 @@ impl FastPath {
         let ports = read(&self.ports, only.map(|_| links.keys().copied()));
         for (index, value) in ports.map_err(failed("list the ports"))? {
             let Some(found) = links.get(&index).and_then(|link| maps::decode_port(&link.name, value)) else {
-                self.ports.remove(&index).map_err(failed("remove a port"))?;
+                self.remove_port(index)?;
                 continue;
             };
 
             // An accelerator is attached if the port has its static forwarding entry and all its filters.
             let mut attached = found.mac.is_none_or(|mac| entries.contains(&SeenNeighbour::Static { index, mac }));
             for (hook, program) in self.filters(index, &found) {
-                attached &= filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))?;
+                attached &= self.tcx_links.contains_key(&hook)
+                    || filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))?;
             }
             objects.push(Object::Accelerator(Accelerator { attached, ..found }));
         }
@@ -146,23 +158,58 @@ impl FastPath {
         Ok(objects)
     }
 
-    /// Attaches an accelerator to the port with this index, or changes the accelerator.
+    /// Attaches an accelerator to the port with this index, or changes the accelerator. `is_in_use`: the port may carry
+    /// traffic already.
     pub(super) fn attach(
         &mut self,
-        netlink: &mut Netlink,
+        overlay: &mut Namespace,
         port: u32,
         accelerator: &Accelerator,
+        is_in_use: bool,
     ) -> Result<(), KernelError> {
         self.ports.insert(port, maps::encode_port(accelerator), BPF_ANY).map_err(failed("add a port"))?;
         if let Some(mac) = accelerator.mac {
-            let entry = neighbour::on_bridge(&netlink.handle, port, mac);
-            neighbour::set(netlink, entry).map_err(failed("add a forwarding entry"))?;
+            let entry = neighbour::on_bridge(&overlay.netlink.handle, port, mac);
+            neighbour::set(&mut overlay.netlink, entry).map_err(failed("add a forwarding entry"))?;
         }
 
         for (hook, program) in self.filters(port, accelerator) {
-            filter::set(netlink, hook, &program.fd).map_err(failed("add a tc filter"))?;
+            let had_link = self.tcx_links.remove(&hook).is_some();
+
+            // A new qdisc costs a port its frames for about a millisecond. Only kernels before 6.6 have no other way.
+            let is_attached = (is_in_use || had_link)
+                && (filter::replace(&mut overlay.netlink, hook, &program.fd).is_ok()
+                    || self.link(overlay, &accelerator.port, hook, program.name).is_ok());
+            if !is_attached {
+                filter::set(&mut overlay.netlink, hook, &program.fd).map_err(failed("add a tc filter"))?;
+            }
         }
         Ok(())
+    }
+
+    /// Attaches a program to a port with a TCX link, which needs no qdisc.
+    fn link(&mut self, overlay: &Namespace, port: &str, hook: Hook, program: &str) -> Result<(), KernelError> {
+        let direction = match hook {
+            Hook::Ingress(_) => TcAttachType::Ingress,
+            Hook::Egress(_) => TcAttachType::Egress,
+        };
+
+        let mut attach = || {
+            let program = classifier(&mut self.object, program)?;
+            let id = program.attach_with_options(port, direction, TcAttachOptions::TcxOrder(LinkOrder::last()))?;
+            program.take_link(id)
+        };
+        let link = overlay.enter(|| attach().map_err(failed("add a TCX link")))?;
+
+        self.tcx_links.insert(hook, link);
+        Ok(())
+    }
+
+    /// Removes the entry and the TCX links of the port with this index.
+    fn remove_port(&mut self, port: u32) -> Result<(), KernelError> {
+        self.tcx_links.remove(&Hook::Ingress(port));
+        self.tcx_links.remove(&Hook::Egress(port));
+        self.ports.remove(&port).map_err(failed("remove a port"))
     }
 
     /// Detaches an accelerator. The bridge keeps the static entry, which ends with the port.
@@ -172,7 +219,7 @@ impl FastPath {
         port: u32,
         accelerator: &Accelerator,
     ) -> Result<(), KernelError> {
-        self.ports.remove(&port).map_err(failed("remove a port"))?;
+        self.remove_port(port)?;
 
         for (hook, program) in self.filters(port, accelerator) {
             if filter::runs(netlink, hook, program.id).map_err(failed("list the tc filters"))? {
@@ -211,10 +258,14 @@ fn read<K: Pod, V: Pod>(
     Ok(entries)
 }
 
-fn load_program(object: &mut Ebpf, name: &str) -> Result<LoadedProgram, ProgramError> {
-    let program: &mut SchedClassifier = object.program_mut(name).expect("forward.c has this function").try_into()?;
+fn classifier<'a>(object: &'a mut Ebpf, name: &str) -> Result<&'a mut SchedClassifier, ProgramError> {
+    object.program_mut(name).expect("forward.c has this function").try_into()
+}
+
+fn load_program(object: &mut Ebpf, name: &'static str) -> Result<LoadedProgram, ProgramError> {
+    let program = classifier(object, name)?;
     program.load()?;
-    Ok(LoadedProgram { fd: program.fd()?.try_clone()?, id: program.info()?.id() })
+    Ok(LoadedProgram { name, fd: Arc::new(program.fd()?.try_clone()?), id: program.info()?.id() })
 }
 
 fn take_map<M: TryFrom<Map, Error = MapError>>(object: &mut Ebpf, name: &str) -> Result<M, KernelError> {

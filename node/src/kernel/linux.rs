@@ -126,10 +126,10 @@ impl Linux {
         Self { tunnel_folder: Some(folder), ..self }
     }
 
-    /// Returns the fast path, and the netlink socket of our namespace.
-    pub(super) fn fast_path(&mut self) -> Result<(&mut FastPath, &mut Netlink), KernelError> {
+    /// Returns the fast path, and our namespace.
+    pub(super) fn fast_path(&mut self) -> Result<(&mut FastPath, &mut Namespace), KernelError> {
         match (&mut self.fast_path, &mut self.overlay) {
-            (Some(Ok(fast_path)), Some(overlay)) => Ok((fast_path, &mut overlay.netlink)),
+            (Some(Ok(fast_path)), Some(overlay)) => Ok((fast_path, overlay)),
             (_, None) => Err(KernelError::NoOverlay(self.names.netns.clone())),
             _ => Err(KernelError::Impossible("the programs of the fast path are not loaded".to_owned())),
         }

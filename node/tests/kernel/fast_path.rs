@@ -1,5 +1,6 @@
 //! Tests of the fast path with damaged devices and unusual containers.
 
+use aya::util::KernelVersion;
 use pontoon_node::kernel::Kernel;
 
 use crate::guard::scene;
@@ -51,6 +52,30 @@ fn one_pass_repairs_the_fast_path() {
             is_fast(host, container, "");
         }
     });
+}
+
+/// A port drops its outgoing frames while the kernel adds a qdisc.
+#[test]
+fn ports_in_use_get_the_fast_path_without_a_new_qdisc() {
+    let lan = Lan::new();
+    let hosts = [Host::on(&lan, 1), Host::on(&lan, 2)];
+    let containers = [Netns::new("c"), Netns::new("c"), Netns::new("c")];
+    let cluster = scene(hosts.each_ref(), containers.each_ref());
+    for host in &hosts {
+        host.settle(&cluster.state);
+        host.use_fast_path();
+        host.settle(&cluster.state);
+    }
+
+    let host = &hosts[0];
+    let has_tcx = KernelVersion::current().unwrap() >= KernelVersion::new(6, 6, 0);
+    for damage in ["true", "bridge fdb del 02:42:0a:00:00:02 dev v2 master"] {
+        host.overlay(damage);
+        host.settle(&cluster.state);
+
+        is_fast(host, &containers[0], "");
+        assert_eq!(host.overlay("tc qdisc show").contains("clsact"), !has_tcx, "{damage}");
+    }
 }
 
 #[test]

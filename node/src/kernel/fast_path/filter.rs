@@ -20,7 +20,7 @@ const PRIORITY: u32 = 60_000;
 const QDISC: TcHandle = TcHandle { major: 0xffff, minor: 0 };
 
 /// Place of a filter, with the index of its port.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Hook {
     Ingress(u32),
     Egress(u32),
@@ -42,20 +42,23 @@ fn message(hook: Hook) -> TcMessage {
     message
 }
 
-/// `tc qdisc add dev PORT clsact; tc filter replace dev PORT ingress pref 60000 handle 1 bpf direct-action …`. Uses an
-/// existing qdisc, and replaces the filter of an earlier daemon.
+/// `tc qdisc add dev PORT clsact`, and then [`replace`]. Uses an existing qdisc. The port drops its outgoing frames while
+/// the kernel adds the qdisc.
 pub(super) fn set(netlink: &mut Netlink, hook: Hook, program: impl AsFd) -> Result<(), Refusal> {
-    let mut filter = message(hook);
-
-    let mut qdisc = TcMessage::with_index(filter.header.index);
+    let mut qdisc = TcMessage::with_index(message(hook).header.index);
     qdisc.header.parent = TcHandle::CLSACT;
     qdisc.header.handle = QDISC;
     qdisc.attributes.push(TcAttribute::Kind("clsact".to_owned()));
     match netlink.request(NewQueueDiscipline(qdisc), NLM_F_CREATE | NLM_F_EXCL) {
-        Ok(()) | Err(Refusal { errno: libc::EEXIST, .. }) => {}
-        Err(refusal) => return Err(refusal),
+        Ok(()) | Err(Refusal { errno: libc::EEXIST, .. }) => replace(netlink, hook, program),
+        Err(refusal) => Err(refusal),
     }
+}
 
+/// `tc filter replace dev PORT ingress pref 60000 handle 1 bpf direct-action …`. Replaces the filter of an earlier daemon.
+/// Fails at a port without a qdisc.
+pub(super) fn replace(netlink: &mut Netlink, hook: Hook, program: impl AsFd) -> Result<(), Refusal> {
+    let mut filter = message(hook);
     let options = [
         TcFilterBpfOption::ProgFd(program.as_fd().as_raw_fd().cast_unsigned()),
         TcFilterBpfOption::ProgName("pontoon".to_owned()),

@@ -38,6 +38,8 @@ pub(super) struct Run<'a> {
     sandboxes: BTreeMap<Sandbox, Namespace>,
     /// Indexes of the ports that shortcuts lead to. A plan creates shortcuts after all ports.
     ports: BTreeMap<String, u32>,
+    /// Names of the ports that this pass creates.
+    new_ports: BTreeSet<String>,
     /// Socket in our namespace. The first step for a tunnel opens the socket.
     wireguard: Option<WireGuardSocket>,
 }
@@ -66,11 +68,13 @@ fn unless_gone<T>(found: Result<T, KernelError>) -> Result<Option<T>, KernelErro
 
 impl<'a> Run<'a> {
     pub(super) fn new(linux: &'a mut Linux) -> Self {
-        Self { linux, sandboxes: BTreeMap::new(), ports: BTreeMap::new(), wireguard: None }
+        Self { linux, sandboxes: BTreeMap::new(), ports: BTreeMap::new(), new_ports: BTreeSet::new(), wireguard: None }
     }
 
     /// Carries out all steps and returns the result of each step. Continues after a failed step.
     pub(super) fn all(&mut self, steps: &[Step]) -> Vec<Outcome> {
+        self.new_ports = steps.iter().filter_map(new_port).cloned().collect();
+
         let mut outcomes = Vec::with_capacity(steps.len());
         let mut rest = steps;
         while let Some(step) = rest.first() {
@@ -120,7 +124,7 @@ impl<'a> Run<'a> {
             Object::SubnetRoute(route) => return self.put_connected(route),
             Object::Route(route) => self.put_route(route),
             Object::Station(station) => self.put_station(station),
-            Object::Accelerator(accelerator) => self.put_accelerator(accelerator),
+            Object::Accelerator(accelerator) => self.put_accelerator(from, accelerator),
             Object::Shortcut(shortcut) => self.put_shortcut(shortcut),
             Object::WireGuard(device) => self.put_wireguard(from, device),
             Object::WireGuardPeer(peer) => self.put_peer(from, peer),
@@ -371,16 +375,19 @@ impl<'a> Run<'a> {
         absent_is_fine(neighbour::delete(netlink, entry)).map_err(KernelError::netlink(format!("remove the {flood}")))
     }
 
-    fn put_accelerator(&mut self, accelerator: &Accelerator) -> Result<(), KernelError> {
+    fn put_accelerator(&mut self, from: Option<&Object>, accelerator: &Accelerator) -> Result<(), KernelError> {
+        // A port in use gets its first accelerator after an upgrade, a restart, or a change of the setting.
+        let is_in_use = from.is_none() && !self.new_ports.contains(&accelerator.port);
+
         let port = self.need(&Place::Overlay, &accelerator.port)?;
-        let (fast_path, netlink) = self.linux.fast_path()?;
-        fast_path.attach(netlink, port.index, accelerator)
+        let (fast_path, overlay) = self.linux.fast_path()?;
+        fast_path.attach(overlay, port.index, accelerator, is_in_use)
     }
 
     fn remove_accelerator(&mut self, accelerator: &Accelerator) -> Outcome {
         let Some(port) = self.find(&Place::Overlay, &accelerator.port)? else { return Ok(Effect::Unchanged) };
-        let (fast_path, netlink) = self.linux.fast_path()?;
-        fast_path.detach(netlink, port.index, accelerator).map(|()| Effect::Changed)
+        let (fast_path, overlay) = self.linux.fast_path()?;
+        fast_path.detach(&mut overlay.netlink, port.index, accelerator).map(|()| Effect::Changed)
     }
 
     fn put_shortcut(&mut self, shortcut: &Shortcut) -> Result<(), KernelError> {
@@ -484,6 +491,15 @@ fn open<'s>(
 /// Returns the namespace with our end of a veth pair.
 fn place_of_port(veth: &Veth) -> Place {
     if veth.network.is_some() { Place::Overlay } else { Place::Host }
+}
+
+/// Returns the name of the bridge port that a step creates.
+fn new_port(step: &Step) -> Option<&String> {
+    match step {
+        Step::Create(Object::Veth(veth)) => Some(&veth.port.name),
+        Step::Create(Object::Vxlan(vxlan)) => Some(&vxlan.name),
+        _ => None,
+    }
 }
 
 /// Returns the VXLAN device of a step for a forwarding entry or a neighbour.
