@@ -42,6 +42,8 @@ pub(super) struct ViewCache {
     differs: bool,
     /// The latest view that has differed. The next one needs only the changes since.
     copy: Option<Arc<State>>,
+    /// True if a view has needed the copy since the latest attempt to free the copy.
+    was_needed: bool,
     /// Objects of the copy that do not come from the replica.
     overlaid: BTreeSet<ObjectKey>,
 }
@@ -110,10 +112,11 @@ impl Containers {
         if cache.differs { cache.overlaid.clone() } else { BTreeSet::new() }
     }
 
-    /// Frees the copy of the replica, unless the view needs the copy now.
+    /// Frees the copy of the replica, unless a view has needed the copy since the previous call. Each start of a
+    /// container would otherwise copy all objects again.
     pub(super) fn drop_unused_copy(&self) {
         let mut cache = self.cache.lock();
-        if !cache.differs {
+        if !mem::take(&mut cache.was_needed) && !cache.differs {
             cache.copy = None;
         }
     }
@@ -151,6 +154,7 @@ impl ViewCache {
             return;
         }
 
+        self.was_needed = true;
         let overlaid = mem::take(&mut self.overlaid);
         let changed = self.copy.as_ref().and_then(|copy| changed_keys(store, copy.applied_index, replica));
         let mut copy = match (self.copy.take(), changed) {
