@@ -369,24 +369,28 @@ fn containers_on(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
 /// Returns the containers on a network for the report to the cluster. If a report cannot hold all containers, running
 /// containers take precedence.
 fn containers_for_report(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
-    let stopped: BTreeSet<&str> =
-        seen.containers.iter().filter(|container| container.stopped).map(|container| container.id.as_str()).collect();
     let mut containers = containers_on(seen, net);
-    containers.sort_by_cached_key(|container| stopped.contains(container.id.as_str()));
-
-    let mut bytes = 0;
-    let mut fitting = 0;
-    for container in containers.iter().take(EngineNetwork::MAX_CONTAINERS) {
-        bytes += container.id.len() + container.name.len() + CONTAINER_BYTES;
-        if bytes > REPORT_BYTES {
-            break;
-        }
-        fitting += 1;
+    if fitting(&containers) == containers.len() {
+        return containers;
     }
 
-    containers.truncate(fitting);
+    let stopped: BTreeSet<&str> =
+        seen.containers.iter().filter(|container| container.stopped).map(|container| container.id.as_str()).collect();
+    containers.sort_by_cached_key(|container| stopped.contains(container.id.as_str()));
+
+    containers.truncate(fitting(&containers));
     containers.sort();
     containers
+}
+
+/// Returns the number of leading containers that fit into a report.
+fn fitting(containers: &[EngineContainer]) -> usize {
+    let mut bytes = 0;
+    let fits = |container: &&EngineContainer| {
+        bytes += container.id.len() + container.name.len() + CONTAINER_BYTES;
+        bytes <= REPORT_BYTES
+    };
+    containers.iter().take(EngineNetwork::MAX_CONTAINERS).take_while(fits).count()
 }
 
 /// Returns the names of the running and the stopped containers on a network of the engine.
@@ -492,6 +496,11 @@ pub fn is_name(name: &str) -> bool {
 /// Returns the name of the endpoint's network if a container of `pontoon attach` on this network and node already has
 /// the name `name`.
 fn name_conflict<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<&'a str> {
+    // Nearly every endpoint has its container's name already, and so needs no lookup.
+    if endpoint.name == name {
+        return None;
+    }
+
     let other = state.endpoint_named(endpoint.network, endpoint.node, name)?;
     let network = state.networks.get(&endpoint.network)?;
     (other.owner() != Owner::Engine).then_some(network.name.as_str())

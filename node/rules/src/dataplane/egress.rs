@@ -107,6 +107,12 @@ pub(crate) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) 
         return Vec::new();
     }
 
+    // This test saves two walks over all endpoints in each pass.
+    let mut subnets = state.networks.values().flat_map(|network| &network.subnets);
+    if subnets.all(|subnet| subnet.cidr.addr().is_ipv4()) {
+        return Vec::new();
+    }
+
     // A sandbox needs only one interface on the gateway bridge, and `pontoon attach` may have provided it.
     let attached = state.endpoints_of_node(me).filter(|endpoint| endpoint.egress.is_some());
     let mut served: BTreeSet<&String> = attached.filter_map(|endpoint| Some(&endpoint.sandbox()?.key)).collect();

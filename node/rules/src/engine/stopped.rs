@@ -28,6 +28,10 @@ impl EngineView<'_> {
     fn unneeded_endpoints(&self, network: &Network) -> Vec<&Endpoint> {
         let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
         let mut stopped: Vec<&Endpoint> = own().filter(|endpoint| endpoint.state == EndpointState::Stopped).collect();
+        if stopped.is_empty() {
+            return stopped;
+        }
+
         // The endpoint that stopped last comes first.
         stopped.sort_by_key(|endpoint| Reverse((stop_time(self.state, endpoint), endpoint.id)));
 
