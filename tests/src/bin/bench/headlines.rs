@@ -22,7 +22,7 @@ const BEHIND: RGBColor = RGBColor(230, 159, 0);
 /// Place of a comparison in its row.
 #[derive(Clone, Copy)]
 enum Cells {
-    /// The column after this one has the peer's cost over Pontoon's.
+    /// The column after this one begins with Pontoon's cost over the peer's.
     RatioAfter(&'static str),
     /// The first column over the second one is Pontoon's cost over the peer's.
     Quotient(&'static str, &'static str),
@@ -142,10 +142,10 @@ fn compare(sections: &[Section]) -> Result<Vec<Comparison>> {
 fn read_ratio(section: &Section, peer: &Peer, cells: Cells) -> Option<f64> {
     let row = section.rows.iter().rfind(|row| peer.row.iter().all(|wanted| row.iter().any(|cell| cell == wanted)))?;
     let column = |name: &str| section.header.iter().position(|head| *head == name);
-    let figure = |column: usize| row.get(column)?.replace(',', "").parse::<f64>().ok();
+    let figure = |column: usize| row.get(column)?.split(' ').next()?.replace(',', "").parse::<f64>().ok();
 
     match cells {
-        Cells::RatioAfter(name) => Some(1.0 / figure(column(name)? + 1)?),
+        Cells::RatioAfter(name) => figure(column(name)? + 1),
         Cells::Quotient(first, second) => Some(figure(column(first)?)? / figure(column(second)?)?),
     }
 }
@@ -195,14 +195,15 @@ mod tests {
 
     #[test]
     fn a_cheaper_peer_gives_a_ratio_above_1() {
-        let found = compare(&bulk(&[["routed veth", "1,000", "0.50"], ["Swarm", "8,000", "4.00"]])).unwrap();
+        let found =
+            compare(&bulk(&[["routed veth", "1,000", "2.00 (1.90 to 2.10)"], ["Swarm", "8,000", "0.25"]])).unwrap();
         let ratios: Vec<_> = found.iter().map(|comparison| (comparison.peer, comparison.ratio)).collect();
         assert_eq!(ratios, [("Swarm", 0.25), ("routed veth", 2.0)]);
     }
 
     #[test]
     fn a_missing_peer_is_an_error() {
-        let error = compare(&bulk(&[["Swarm", "8,000", "4.00"]])).err().unwrap();
+        let error = compare(&bulk(&[["Swarm", "8,000", "0.25"]])).err().unwrap();
         assert_eq!(error.to_string(), r#"the section "Bulk TCP in frames" has no figure for routed veth"#);
     }
 }

@@ -112,7 +112,7 @@ fn speed(cluster: &Cluster) -> Result<Section> {
             let micros = |at: usize, percent| number(ms(percentile(&times[at], percent)) * 1e3);
             let what = format!("{}, {under_way}", version.split('+').next().unwrap_or_default());
             let latencies = [micros(0, 50), micros(1, 50), micros(0, 99), micros(1, 99)];
-            let cells = [vec![what, number(rate[0]), number(rate[1]), ratio(rate[0], rate[1])], latencies.to_vec()];
+            let cells = [vec![what, number(rate[0]), number(rate[1]), ratio(rate[1], rate[0])], latencies.to_vec()];
             rows.push(cells.concat());
         }
     }

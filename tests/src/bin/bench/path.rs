@@ -15,7 +15,7 @@ use pontoon_tests::lab::{Cluster, DaemonOptions, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
 use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp, udp_polled};
-use crate::stats::{median, number, ratio};
+use crate::stats::{median, median_interval, number};
 
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 151;
@@ -49,7 +49,11 @@ impl fmt::Display for Path {
     }
 }
 
-/// Name of a setting, and its paths. The first path is the reference for the others.
+/// Name of Pontoon's path in a group of peers.
+pub(crate) const PONTOON: &str = "Pontoon";
+
+/// Name of a setting, and its paths. Either [`PONTOON`] comes first and peers follow, or a reference comes first and paths
+/// of Pontoon follow.
 pub(crate) type Group<P = Path> = (&'static str, Vec<P>);
 
 /// Runs the benchmark and returns the results.
@@ -109,7 +113,7 @@ fn without_docker(bridged: &mut Cluster, fast: &mut Cluster) -> Result<Section> 
     Ok(Section {
         title: "The fast path and the bridge",
         how: "Processor time as for a packet, on hosts without Docker. Pontoon's network is internal. The references \
-              have no firewall rule, and check no sender."
+              have no firewall rule, and check no sender. A ratio is the row's time over the reference's time."
             .to_owned(),
         ..processor_time(&groups)?
     })
@@ -125,8 +129,15 @@ fn encryption(cluster: &Cluster) -> Result<Section> {
     Ok(Section { title: "Cost of encryption", ..throughput(&[("two hosts", paths)])? })
 }
 
-/// Number of rounds, and a function that measures some figures of a path.
-type Measurement<P> = (usize, fn(&P) -> Result<Vec<f64>>);
+/// Kind of a figure.
+#[derive(Clone, Copy)]
+pub(crate) enum Unit {
+    Time,
+    Rate,
+}
+
+/// Number of rounds, and a function that measures some figures of a path in this unit.
+type Measurement<P> = (usize, Unit, fn(&P) -> Result<Vec<f64>>);
 
 /// Returns a row for each path: the medians, each with its ratio. The paths of a group take turns in each measurement,
 /// so that a change of the machine's speed affects all paths.
@@ -134,21 +145,37 @@ pub(crate) fn rows<P: fmt::Display>(groups: &[Group<P>], measurements: &[Measure
     let mut all = Vec::new();
     for (group, paths) in groups {
         let mut rows: Vec<_> = paths.iter().map(|path| vec![(*group).to_owned(), path.to_string()]).collect();
-        for (rounds, measure) in measurements {
+        let has_peers = rows[0][1] == PONTOON;
+
+        for (rounds, unit, measure) in measurements {
             let named = |path: &P| measure(path).with_context(|| format!("{group}: {path}"));
             let round = |_| paths.iter().map(named).collect::<Result<Vec<_>>>();
             let rounds = (0..*rounds).map(round).collect::<Result<Vec<_>>>()?;
+
             for figure in 0..rounds[0][0].len() {
-                let of = |path: usize| median(&rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>());
+                let of = |path: usize| rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>();
                 for (path, row) in rows.iter_mut().enumerate() {
-                    let ratios: Vec<_> = rounds.iter().map(|round| round[path][figure] / round[0][figure]).collect();
-                    row.extend([number(of(path)), ratio(median(&ratios), 1.0)]);
+                    let [ours, theirs] = if has_peers { [of(0), of(path)] } else { [of(path), of(0)] };
+                    row.extend([number(median(&of(path))), time_ratio(*unit, &ours, &theirs)]);
                 }
             }
         }
         all.extend(rows);
     }
     Ok(all)
+}
+
+/// Returns our time over their time: the median of the rounds, with its interval if the rounds suffice and differ.
+fn time_ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> String {
+    let quotient = |(ours, theirs): (&f64, &f64)| match unit {
+        Unit::Time => ours / theirs,
+        Unit::Rate => theirs / ours,
+    };
+    let ratios: Vec<_> = ours.iter().zip(theirs).map(quotient).collect();
+
+    let interval = median_interval(&ratios).filter(|[low, high]| low < high);
+    let interval = interval.map(|[low, high]| format!(" ({low:.2} to {high:.2})")).unwrap_or_default();
+    format!("{:.2}{interval}", median(&ratios))
 }
 
 fn processor_time(groups: &[Group]) -> Result<Section> {
@@ -164,7 +191,7 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
              Pontoon checks the senders. In the rows \"Docker containers\", the real systems run with their default \
              settings.\n\n\
              Nanoseconds, medians of {PROCESSOR_ROUNDS} rounds in turn, and of {TCP_ROUNDS} for connections. A ratio \
-             compares with the first row of its group, and is the median of the ratios within the rounds."
+             is Pontoon's time over the row's time."
         ),
         header: vec![
             "",
@@ -181,8 +208,8 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
         rows: rows(
             groups,
             &[
-                (PROCESSOR_ROUNDS, |path| processor::measure(path).map(Vec::from)),
-                (TCP_ROUNDS, |path| Ok(vec![processor::connection(path)?])),
+                (PROCESSOR_ROUNDS, Unit::Time, |path| processor::measure(path).map(Vec::from)),
+                (TCP_ROUNDS, Unit::Time, |path| Ok(vec![processor::connection(path)?])),
             ],
         )?,
     })
@@ -197,7 +224,7 @@ fn in_frames(groups: &[Group]) -> Result<Section> {
              do, counts too. Nanoseconds of processor time, medians of {TCP_ROUNDS} rounds in turn."
         ),
         header: vec!["", "path", "TCP, 64 KiB", "ratio"],
-        rows: rows(groups, &[(TCP_ROUNDS, |path| Ok(vec![processor::tcp(path)?]))])?,
+        rows: rows(groups, &[(TCP_ROUNDS, Unit::Time, |path| Ok(vec![processor::tcp(path)?]))])?,
     })
 }
 
@@ -229,11 +256,35 @@ fn throughput(groups: &[Group]) -> Result<Section> {
         rows: rows(
             groups,
             &[
-                (THROUGHPUT_ROUNDS, |path| awake(path, udp)),
-                (THROUGHPUT_ROUNDS, |path| awake(path, udp_polled)),
-                (LATENCY_ROUNDS, |path| awake(path, latency)),
-                (THROUGHPUT_ROUNDS, |path| awake(path, tcp)),
+                (THROUGHPUT_ROUNDS, Unit::Rate, |path| awake(path, udp)),
+                (THROUGHPUT_ROUNDS, Unit::Rate, |path| awake(path, udp_polled)),
+                (LATENCY_ROUNDS, Unit::Time, |path| awake(path, latency)),
+                (THROUGHPUT_ROUNDS, Unit::Rate, |path| awake(path, tcp)),
             ],
         )?,
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The first path has the figure 2, and the second path has the figure 4.
+    fn ratio_of(first: &'static str, unit: Unit) -> String {
+        let measure = |path: &&str| Ok(vec![if *path == "second" { 4.0 } else { 2.0 }]);
+        rows(&[("", vec![first, "second"])], &[(7, unit, measure)]).unwrap()[1][3].clone()
+    }
+
+    #[test]
+    fn a_ratio_below_1_is_always_good_for_pontoon() {
+        assert_eq!(ratio_of(PONTOON, Unit::Time), "0.50");
+        assert_eq!(ratio_of(PONTOON, Unit::Rate), "2.00");
+        assert_eq!(ratio_of("reference", Unit::Time), "2.00");
+        assert_eq!(ratio_of("reference", Unit::Rate), "0.50");
+    }
+
+    #[test]
+    fn a_ratio_has_its_spread() {
+        assert_eq!(time_ratio(Unit::Time, &[1.0, 2.0, 3.0, 4.0, 5.0, 6.0], &[2.0; 6]), "1.50 (0.50 to 3.00)");
+    }
 }

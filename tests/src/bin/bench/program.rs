@@ -81,14 +81,11 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
              endpoint is attached on this node, and the kernel gets {entries} forwarding and neighbour entries. By \
              hand: `bridge -batch` and `ip -batch` with the same entries, for an existing VXLAN device and bridge. \
              rtnetlink: a request for each of these entries, with {IN_FLIGHT} requests in flight. {ROUNDS} times in \
-             turn; medians, milliseconds."
+             turn; medians, milliseconds. On a network without other endpoints, the answer takes {} ms.",
+            number(median(&empty))
         ),
         header: vec!["from the request to attach", "Pontoon", "by hand", "ratio", "rtnetlink", "ratio"],
-        rows: vec![
-            row("until the kernel has all entries", &complete),
-            row("until the answer", &attached),
-            row("until the answer, network without other endpoints", &empty),
-        ],
+        rows: vec![row("until the kernel has all entries", &complete), row("until the answer", &attached)],
     })
 }
 

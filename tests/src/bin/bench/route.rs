@@ -13,7 +13,7 @@ use pontoon_tests::lab::Netns;
 use pontoon_tests::wait_for;
 
 use crate::path::processor::{nanoseconds, nanoseconds_on};
-use crate::path::{Group, rows};
+use crate::path::{Group, Unit, rows};
 
 /// Number of measurements on each route.
 pub(crate) const ROUNDS: usize = 41;
@@ -29,7 +29,7 @@ pub(crate) const HEADER: [&str; 8] =
 
 /// Measures the routes of a group in turn, and returns a row for each route.
 pub(crate) fn compare(group: Group<Route>) -> Result<Vec<Vec<String>>> {
-    rows(&[group], &[(ROUNDS, Route::round_trips), (ROUNDS, Route::connection_rate)])
+    rows(&[group], &[(ROUNDS, Unit::Time, Route::round_trips), (ROUNDS, Unit::Rate, Route::connection_rate)])
 }
 
 /// A client, the address that the client calls, and the sockets of the backend.

@@ -15,17 +15,13 @@ use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
 use crate::docker::swarm;
-use crate::path::only_switch;
+use crate::path::{PONTOON, only_switch};
 use crate::route::{HEADER, READY, ROUNDS, Route, compare};
 
 /// Number of concurrent requests that create services.
 const CONCURRENCY: usize = 32;
 /// File that exists while the kernel has IPVS.
 const IPVS: &str = "/proc/net/ip_vs";
-/// Group of the routes between two containers.
-const CONTAINERS: &str = "from a container";
-/// Name of the route that needs IPVS.
-const SWARM_SERVICE: &str = "Swarm, virtual address";
 
 type Balancer = BalancerServiceClient<Channel>;
 
@@ -64,8 +60,8 @@ fn costs(rows: Vec<Vec<String>>) -> Section {
              different hosts; the outside client is behind a router. One thread has the sockets of both ends, so its \
              processor time covers the whole path. A round trip carries 64 bytes each way, and its processor time is \
              in nanoseconds. For the rate, the thread connects, accepts and closes both ends, without data; the rate \
-             uses the wall clock. Medians of {ROUNDS} rounds in turn. A ratio compares with the first row of its \
-             group, and is the median of the ratios within the rounds."
+             uses the wall clock. Medians of {ROUNDS} rounds in turn. A ratio is the row's time over that of its \
+             group's first row, or Pontoon's time over Swarm's. Swarm's services have a row only on a kernel with IPVS."
         ),
         header: HEADER.to_vec(),
         rows,
@@ -134,21 +130,17 @@ fn start(engine: &Engine, name: &str, options: &str) -> Result<Netns> {
 /// Returns the rows that compare a service with direct connections and with Swarm.
 fn beside_direct(cluster: &Cluster, pair: &Pair, service: IpAddr) -> Result<Vec<Vec<String>>> {
     let (theirs, virtual_address) = swarm_service(cluster)?;
-    let mut routes = vec![
+    let own = vec![
         pair.direct("direct, same client")?,
         pair.route("through a service", service, 8001)?,
         Pair::on_new_network(cluster, "plain")?.direct("direct, network without services")?,
-        theirs.direct("Swarm, direct")?,
     ];
-    let has_ipvs = Path::new(IPVS).exists();
-    if has_ipvs {
-        routes.push(theirs.route(SWARM_SERVICE, virtual_address, 8001)?);
-    }
-    let mut rows = compare((CONTAINERS, routes))?;
-    if !has_ipvs {
-        let mut row = vec![CONTAINERS.to_owned(), format!("{SWARM_SERVICE}: the kernel has no IPVS loaded")];
-        row.resize(rows[0].len(), "-".to_owned());
-        rows.push(row);
+    let mut rows = compare(("from a container", own))?;
+    rows.extend(compare(("direct", vec![pair.direct(PONTOON)?, theirs.direct("Swarm")?]))?);
+
+    if Path::new(IPVS).exists() {
+        let balanced = vec![pair.route(PONTOON, service, 8001)?, theirs.route("Swarm", virtual_address, 8001)?];
+        rows.extend(compare(("through a service", balanced))?);
     }
     Ok(rows)
 }

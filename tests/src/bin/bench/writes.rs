@@ -134,7 +134,7 @@ fn with_clients(clients: usize, cluster: &mut Cluster, etcd: &Etcd, runtime: &Ru
         let mut row = vec![clients.to_string(), through.to_owned(), write.to_owned()];
         row.extend(ours.cells());
         row.extend(theirs.cells());
-        row.push(ratio(ours.per_second(), theirs.per_second()));
+        row.push(ratio(theirs.per_second(), ours.per_second()));
         row
     };
     Ok(vec![

@@ -67,7 +67,7 @@ fn attached(cluster: &Cluster) -> Result<Path> {
 
     cluster.attach(&client, "plain", "")?;
     let address = cluster.attach(&server, "plain", "")?.addresses[0];
-    Path::new("Pontoon", [client.netns, server.netns], address)
+    Path::new(super::PONTOON, [client.netns, server.netns], address)
 }
 
 /// Returns the paths between Docker's containers. Each of them tracks connections, for the rules of its resolver.
@@ -77,7 +77,7 @@ fn between_containers(ours: &Cluster, in_swarm: &Cluster, classic: &Cluster) -> 
     classic.engine(0).docker("network create --driver overlay classic")?;
 
     let paths = vec![
-        containers("Pontoon", ours, "ours")?,
+        containers(super::PONTOON, ours, "ours")?,
         containers("Swarm", in_swarm, "swarm")?,
         containers("overlay with Consul", classic, "classic")?,
     ];
