@@ -85,6 +85,14 @@ fn sigterm_while_a_request_waits() -> Result<()> {
         cluster.daemon(2).kill9()?;
         let mut command = cluster.cli(0).command("network create n")?;
         let mut client = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
+        let socket = cluster.daemon(0).socket().display().to_string();
+        wait_for("the client's connection", Duration::from_secs(20), || {
+            // The state 03 is "connected".
+            let sockets = fs::read_to_string(format!("/proc/{}/net/unix", client.id()))?;
+            ensure!(sockets.lines().any(|line| line.contains(" 03 ") && line.ends_with(&socket)), "{sockets}");
+            Ok(())
+        })?;
+
         elapse(Duration::from_millis(500));
         ensure!(client.try_wait()?.is_none(), "the write did not wait");
         let start = Instant::now();

@@ -13,6 +13,7 @@ use pontoon_tests::{elapse, wait_for};
 use pontoon_timing::bench_bound;
 
 use super::names::{address, dns_client, resolves};
+use super::sync::{gets_request, logging_requests};
 use super::{CREATE, NEWEST, SOON, appears, disappears, on_engines, run_on};
 use crate::services::shows;
 
@@ -233,7 +234,7 @@ fn a_server_keeps_its_address_on_older_engines_before_release() -> Result<()> {
 
 #[test]
 fn containers_get_their_addresses_back_on_a_network_that_was_created_again() -> Result<()> {
-    on_engines(&[NEWEST], |cluster| {
+    logging_requests(&[NEWEST], |cluster| {
         let up = |cluster: &Cluster, order: [&str; 2]| -> Result<[IpAddr; 2]> {
             cluster.engine(0).docker(&format!("{CREATE} app"))?;
             for name in order {
@@ -259,14 +260,16 @@ fn containers_get_their_addresses_back_on_a_network_that_was_created_again() -> 
 }
 
 /// On a busy host, the cluster learns of a container's removal only seconds after Compose has removed the network.
-fn a_late_report_leaves_no_network_of_compose(cluster: &Cluster) -> Result<()> {
+fn a_late_report_leaves_no_network_of_compose(cluster: &mut Cluster) -> Result<()> {
+    let log = cluster.daemon(0).log().to_owned();
     let engine = cluster.engine(0);
-    engine.docker(&format!("{CREATE} --label com.docker.compose.project=shop shop"))?;
+    let id = engine.docker(&format!("{CREATE} --label com.docker.compose.project=shop shop"))?;
     run_on(cluster, 0, "shop", "late", "")?;
     engine.docker("stop -t 0 late")?;
 
     thread::scope(|scope| {
         let removal = scope.spawn(|| engine.docker("network rm shop"));
+        gets_request(&log, &["NetworkDriver.DeleteNetwork", &id])?;
         elapse(Duration::from_millis(2500));
         engine.api("DELETE /containers/late", &serde_json::Value::Null)?;
         removal.join().map_err(|_| anyhow!("the removal has panicked"))?

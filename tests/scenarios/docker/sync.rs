@@ -1,11 +1,12 @@
 //! The sync loop keeps up with unusual containers, with a busy cluster, and with the user.
 
 use std::fs;
+use std::mem;
 use std::path::Path;
 use std::thread;
 use std::time::Duration;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Options, run_with};
 use pontoon_tests::{elapse, wait_closely, wait_for};
 use serde_json::{Value, json};
@@ -15,6 +16,8 @@ use super::restarts::placed;
 use super::{CREATE, SOON, appears, disappears, knows_the_engines, on_engines, run_on};
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
+/// Pause between the writes of a busy cluster.
+const WRITE_INTERVAL: Duration = Duration::from_secs(2);
 
 #[test]
 fn a_port_with_an_unknown_protocol_stops_nothing() -> Result<()> {
@@ -37,22 +40,33 @@ fn the_engine_is_checked_also_while_the_cluster_has_writes() -> Result<()> {
         cluster.engine_mut(0).args_mut().push("--debug".into());
         cluster.engine_mut(0).start()?;
         cluster.cli(0).run("network create app --wait")?;
-        elapse(Duration::from_secs(2));
-        let lists =
-            || Ok::<_, anyhow::Error>(fs::read_to_string(cluster.engine(0).log())?.matches("GET /networks").count());
-        let before = lists()?;
-        wait_for("a check without an event", SOON * 12, || {
+
+        let lists = || anyhow::Ok(fs::read_to_string(cluster.engine(0).log())?.matches("GET /networks").count());
+        let mut seen = lists()?;
+        let mut quiet_writes = 0;
+        wait_for("a check without an event", SOON * 18, || {
             cluster.cli(0).run("token create")?;
-            elapse(Duration::from_secs(2));
-            ensure!(lists()? > before);
+            elapse(WRITE_INTERVAL);
+
+            let before = mem::replace(&mut seen, lists()?);
+            if seen == before {
+                quiet_writes += 1;
+                bail!("no new request");
+            }
+
+            // The requests for the network's creation may come late, but not after a pause with several writes.
+            ensure!(mem::take(&mut quiet_writes) >= 3, "the requests have not paused");
             Ok(())
         })
     })
 }
 
-/// Runs a scenario on two hosts. The daemons log each request of their engines.
-fn logging_requests(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
-    let mut options = Options { hosts: 2, engines: TWO.to_vec(), ..Options::default() };
+/// Runs a scenario on hosts with these engines. The daemons log each request of their engines.
+pub(super) fn logging_requests(
+    engines: &[EngineKind],
+    scenario: impl FnOnce(&mut Cluster) -> Result<()>,
+) -> Result<()> {
+    let mut options = Options { hosts: engines.len(), engines: engines.to_vec(), ..Options::default() };
     options
         .daemon
         .args
@@ -66,7 +80,7 @@ fn logging_requests(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result
 }
 
 /// Waits until a daemon has logged a request with these words.
-fn gets_request(log: &Path, words: &[&str]) -> Result<()> {
+pub(super) fn gets_request(log: &Path, words: &[&str]) -> Result<()> {
     wait_closely(&format!("the request {words:?}"), SOON, || {
         ensure!(fs::read_to_string(log)?.lines().any(|line| words.iter().all(|word| line.contains(word))));
         Ok(())
@@ -75,7 +89,7 @@ fn gets_request(log: &Path, words: &[&str]) -> Result<()> {
 
 #[test]
 fn a_moved_container_waits_for_its_address() -> Result<()> {
-    logging_requests(|cluster| {
+    logging_requests(&TWO, |cluster| {
         cluster.cli(0).run("network create app --subnet 10.7.0.0/24 --wait")?;
         run_on(cluster, 1, "app", "db", "--ip 10.7.0.9")?;
         placed(cluster, 1)?;
@@ -113,7 +127,7 @@ fn a_removed_network_that_another_host_uses_is_back_when_the_command_ends() -> R
 
 #[test]
 fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -> Result<()> {
-    logging_requests(|cluster| {
+    logging_requests(&TWO, |cluster| {
         cluster.engine(0).docker(&format!("{CREATE} app"))?;
         appears(cluster, 1, "app")?;
         run_on(cluster, 1, "app", "c1", "")?;
