@@ -84,7 +84,11 @@ test-upgrade: ## Test with daemons of the last release (or FROM=COMMIT): togethe
 	@tests/run.sh upgrade
 
 # The selection has the features of the lints, so cargo reuses their checked dependencies.
-test-callers: ## Check that the source of each release's command compiles against the present crates
+test-callers: ## Check the crates against the Rust interface and the command of each release (RECORD=COMMIT records the present interface)
+	@$(BUILD) --bin rust-api
+	RUSTDOC=$(CURDIR)/tests/compat/rustdoc.sh RUSTDOCFLAGS="-Zunstable-options --output-format json --document-hidden-items" \
+	  $(AS_CLIPPY) $(CARGO) doc --locked --workspace --lib --examples --no-deps
+	$(DEBUG)/rust-api $(TARGET)/doc $(RECORD:%=--record %)
 	for commit in $(CALLERS); do \
 	  rm -rf $(TARGET)/caller && mkdir -p $(TARGET)/caller; \
 	  git archive $$commit cli/src | tar -x --touch -C $(TARGET)/caller; \

@@ -21,10 +21,6 @@ mod fuzz;
 mod imports;
 #[path = "tidy/length.rs"]
 mod length;
-#[path = "tidy/old_paths.rs"]
-mod old_paths;
-#[path = "tidy/released_rules.rs"]
-mod released_rules;
 #[path = "tidy/security.rs"]
 mod security;
 #[path = "tidy/words.rs"]

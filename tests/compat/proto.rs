@@ -6,7 +6,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use super::record::Facts;
 
 /// Files of the public API. The scenarios in `upgrade.rs` cover the messages between daemons and on disk.
-pub(crate) const PUBLIC: [&str; 10] = [
+pub(crate) const PUBLIC: [&str; 12] = [
     "pontoon/v1/services.proto",
     "pontoon/v1/admin.proto",
     "pontoon/v1/objects.proto",
@@ -17,6 +17,8 @@ pub(crate) const PUBLIC: [&str; 10] = [
     "pontoon/v1/why.proto",
     "pontoon/v1/connections.proto",
     "pontoon/v1/takeover.proto",
+    "pontoon/v1/single.proto",
+    "pontoon/v1/warnings.proto",
 ];
 
 /// Returns the facts of the public files among `files`.
