@@ -3,7 +3,7 @@
 SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
-.PHONY: help build demo demo-docker unit test test-slow test-sim test-upgrade test-engines test-packages test-kernels \
+.PHONY: help build demo demo-docker unit test test-slow test-sim test-sim-short test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
   check bench test-long test-callers bench-bounds docs pictures programs install packages release clean clean-cache
 
@@ -77,6 +77,11 @@ test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recip
 test-sim: ## Ten simulated clusters, and the search for the planted bugs
 	@tests/setup.sh unit
 	@$(CARGO) nextest run --locked --profile sim $(SIM) $(FILTER)
+
+# For a few runs, the optimisation costs more than it saves. `--workspace` reuses the pure crates of the other tests.
+test-sim-short: ## CI's part of test-sim, without optimisation: six clusters, and one planted bug
+	@tests/setup.sh unit
+	@$(CARGO) nextest run --locked --profile sim-short --workspace --features pontoon-sim/sim --bin sim $(FILTER)
 
 test-upgrade: ## Test with daemons of the last release (or FROM=COMMIT): together in clusters, and their files
 	@tests/setup.sh test

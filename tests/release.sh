@@ -39,6 +39,7 @@ older_kernels() {
 newest_kernel_and_simulation() {
   emulated kernels trixie
   emulated tunnels trixie
+  once planted test-sim
   once sim sim
 }
 
@@ -69,9 +70,10 @@ once soak soak MINUTES=10
 once chaos chaos
 join
 
-# The fuzzers run for a time, and the bounds on time need an idle machine. So each gets all cores.
+# The fuzzers run for a time, and the bounds on time and the mutants' timeouts need an idle machine. So each gets all cores.
 once fuzz fuzz
 once bounds bench-bounds
+once mutants mutants
 
 if [[ ! audit =~ $selection ]] || cargo deny fetch db; then
   once audit audit

@@ -47,8 +47,13 @@ fn expect_no_violation(seeds: RangeInclusive<u64>) {
 }
 
 #[test]
-fn seeds_1_to_10_violate_nothing() {
-    expect_no_violation(1..=10);
+fn seeds_1_to_5_violate_nothing() {
+    expect_no_violation(1..=5);
+}
+
+#[test]
+fn seeds_6_to_10_violate_nothing() {
+    expect_no_violation(6..=10);
 }
 
 /// A deposed leader must not take a delayed answer for the answer to a later request.
@@ -59,7 +64,16 @@ fn a_deposed_leader_confirms_no_read() {
 
 #[test]
 fn a_seed_gives_the_same_run_twice() {
-    for seed in 1..=3 {
+    expect_equal_runs(1..=1);
+}
+
+#[test]
+fn further_seeds_give_the_same_runs_twice() {
+    expect_equal_runs(2..=3);
+}
+
+fn expect_equal_runs(seeds: RangeInclusive<u64>) {
+    for seed in seeds {
         let plan = Plan { traced: true, ..plan(seed) };
         let (first, second) = (run(plan).trace, run(plan).trace);
         assert!(first.len() > 100_000, "only {} steps", first.len());
