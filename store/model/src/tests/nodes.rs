@@ -1,7 +1,9 @@
 use std::net::SocketAddr;
 
 use crate::command::{AdmitNode, Command, FEATURE_LEVEL, MoveNode, Outcome, ReportNode};
+use crate::entry::{Entry, RequestId};
 use crate::id::{ClusterId, NodeId, RaftId};
+use crate::log_index::LogIndex;
 use crate::object::{Cluster, Family, LeaseState, Node, NodeState, Pool};
 use crate::rejection::Reason;
 use crate::voters::MAX_NODES;
@@ -151,9 +153,16 @@ fn a_thousand_nodes_at_most() {
         raft_id: None,
         ..admission(1)
     };
-    for n in world.state.nodes.len()..MAX_NODES {
-        world.ok(Command::AdmitNode(admit(n + 10)));
+
+    // `World::ok` copies and checks the whole state, so only the last admission goes through it.
+    for n in world.state.nodes.len()..MAX_NODES - 1 {
+        world.index += 1;
+        let request = RequestId { node: NodeId(0), run: 7, seq: world.index };
+        let command = Command::AdmitNode(admit(n + 10));
+        let entry = Entry { time: world.now, request, command, origin: None, settled: LogIndex::ZERO };
+        world.state.apply(LogIndex(world.index), &entry).result.unwrap();
     }
+    world.ok(Command::AdmitNode(admit(1_099)));
     world.refused(Command::AdmitNode(admit(1_100)), Reason::TooManyNodes, &["n1100", "1000 nodes", "node rm"]);
 }
 
