@@ -35,7 +35,8 @@ emulated='binary(scenarios) & test(/^(kernels|tunnels)::/)'
 groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[long]}) | (${groups[packages]}) | ($emulated))"
 groups[slow]+=" - (${groups[clients]})"
 groups[engines]="(${groups[system]} | (${groups[slow]})) & binary(scenarios) - test(/newest_engine|::recipes::/)"
-groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot|replacement)::/)'
+groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot)::/)'
+groups[engines]+=' | test(/^services::replacement::|^docker::(single::.*_has_booted|takeover::both_hosts_)/)'
 # `paste` joins the names of the files, which are those of the modules.
 timed=$(grep -rl --include='*.rs' 'bench_bound(' tests/scenarios node/tests store/src | xargs basename -s .rs | paste -sd'|')
 groups[timed]="(${groups[system]} | (${groups[slow]})) & test(/(^|::)($timed)::/)"

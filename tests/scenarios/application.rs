@@ -145,7 +145,7 @@ fn works_as_on_a_bridge_with_20_10_before_release() -> Result<()> {
 }
 
 #[test]
-fn works_as_on_a_bridge_with_26_1() -> Result<()> {
+fn works_as_on_a_bridge_with_26_1_before_release() -> Result<()> {
     judge(DOCKER_26, 8..=8)
 }
 

@@ -12,13 +12,12 @@ use super::environment::{Environment, Field};
 
 /// Number of leader kills.
 const KILLS: u64 = 20;
-/// Number of leader kills in a special environment, which changes the restart but not the election.
+/// Number of leader kills in CI, and in a special environment, which changes the restart but not the election.
 const FEWER_KILLS: u64 = 6;
 /// Number of times that all daemons are killed at once.
 const BLACKOUTS: u64 = 5;
 
-fn leader_kill(environment: Environment) -> Result<()> {
-    let kills = if environment == Environment::Plain { KILLS } else { FEWER_KILLS };
+fn leader_kill(environment: Environment, kills: u64) -> Result<()> {
     under_writes(environment, |cluster, journal| kill_leaders(cluster, journal, kills))
 }
 
@@ -90,7 +89,12 @@ fn still_works(cluster: &Cluster, field: &Field) -> Result<()> {
 
 #[test]
 fn plain() -> Result<()> {
-    leader_kill(Environment::Plain)
+    leader_kill(Environment::Plain, FEWER_KILLS)
+}
+
+#[test]
+fn twenty_times_before_release() -> Result<()> {
+    leader_kill(Environment::Plain, KILLS)
 }
 
 #[test]
@@ -100,10 +104,10 @@ fn all_at_once() -> Result<()> {
 
 #[test]
 fn with_ipv6_and_the_gateway_bridges_subnet_occupied_before_release() -> Result<()> {
-    leader_kill(Environment::OccupiedGateway)
+    leader_kill(Environment::OccupiedGateway, FEWER_KILLS)
 }
 
 #[test]
 fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere_before_release() -> Result<()> {
-    leader_kill(Environment::RoutedPool)
+    leader_kill(Environment::RoutedPool, FEWER_KILLS)
 }

@@ -56,7 +56,7 @@ fn plain() -> Result<()> {
 }
 
 #[test]
-fn with_ipv6_and_the_gateway_bridges_subnet_occupied() -> Result<()> {
+fn with_ipv6_and_the_gateway_bridges_subnet_occupied_before_release() -> Result<()> {
     reach(Environment::OccupiedGateway)
 }
 

@@ -85,7 +85,7 @@ fn with_ipv6_and_the_gateway_bridges_subnet_occupied() -> Result<()> {
 }
 
 #[test]
-fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere() -> Result<()> {
+fn over_ipv6_with_two_networks_and_the_pool_routed_elsewhere_before_release() -> Result<()> {
     restart(Environment::RoutedPool)
 }
 

@@ -280,7 +280,7 @@ fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
 }
 
 #[test]
-fn keepalived_and_mdns() -> Result<()> {
+fn keepalived_and_mdns_before_release() -> Result<()> {
     follow("recipes/keepalived.md", |reader| {
         reader.follow(&read("recipes/mdns.md")?)?;
         reader.follow(&read("recipes/lan-address.md")?)?;
@@ -312,7 +312,7 @@ fn over_an_existing_vpn() -> Result<()> {
 }
 
 #[test]
-fn nginx_in_front_of_other_hosts() -> Result<()> {
+fn nginx_in_front_of_other_hosts_before_release() -> Result<()> {
     follow("recipes/proxy.md", |_| Ok(()))
 }
 
@@ -322,7 +322,7 @@ fn a_policy_from_audit_to_enforce() -> Result<()> {
 }
 
 #[test]
-fn postgresql_primary_and_replica() -> Result<()> {
+fn postgresql_primary_and_replica_before_release() -> Result<()> {
     follow("recipes/postgresql.md", |_| Ok(()))
 }
 

@@ -110,7 +110,7 @@ fn each_command_names_the_waiting_container(cluster: &Cluster, old: usize) -> Re
 }
 
 #[test]
-fn no_write_reaches_the_old_database_after_its_host_has_booted() -> Result<()> {
+fn no_write_reaches_the_old_database_after_its_host_has_booted_before_release() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| take_over_after_a_power_cut(cluster, 0))
 }
 

@@ -167,7 +167,7 @@ fn both_sides_of_a_cut_link_deploy_and_merge() -> Result<()> {
 }
 
 #[test]
-fn both_hosts_deploy_and_meet_while_the_disk_of_the_voter_is_full() -> Result<()> {
+fn both_hosts_deploy_and_meet_while_the_disk_of_the_voter_is_full_before_release() -> Result<()> {
     run_with(Options { hosts: 2, engines: vec![NEWEST; 2], ..Options::default() }, |cluster| {
         let disk = Disk::under(cluster, 0)?;
         cluster.form()?;

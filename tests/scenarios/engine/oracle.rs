@@ -132,7 +132,7 @@ fn compare(questions: &[Question], bridges: &Survey, pontoon: &Survey) -> Result
 }
 
 #[test]
-fn names_are_as_on_bridges_with_20_10() -> Result<()> {
+fn names_are_as_on_bridges_with_20_10_before_release() -> Result<()> {
     judge(EngineKind::Debian, 1..=1)
 }
 

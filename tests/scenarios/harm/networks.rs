@@ -195,7 +195,7 @@ fn a_changed_compose_file_changes_a_shared_network_or_fails() -> Result<()> {
 
 /// Compose 2.26 compares no settings. A given subnet or VNI lets the driver recognise the network before its name.
 #[test]
-fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fails() -> Result<()> {
+fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fails_before_release() -> Result<()> {
     on_engines(&[EngineKind::Suite("trixie"), EngineKind::NEWEST], |cluster| {
         let ipam = json!({ "config": [{ "subnet": "10.7.0.0/24" }] });
         let partly_given = json!({ "ipam": ipam, "enable_ipv6": true, "driver_opts": { "vni": "77" } });

@@ -58,7 +58,7 @@ fn project(cluster: &Cluster, host: usize, name: &str) -> Result<Project> {
 }
 
 #[test]
-fn no_request_fails_during_a_deployment_or_without_daemons() -> Result<()> {
+fn no_request_fails_during_a_deployment_or_without_daemons_before_release() -> Result<()> {
     on_engines(&[EngineKind::NEWEST; 3], |cluster| {
         unpack_nginx(cluster)?;
         let mut names = ["1-old", "2-old", "3-old"];
