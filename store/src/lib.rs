@@ -27,7 +27,8 @@ use model::id::{ClusterId, RaftId};
 pub use pontoon_model::{self as model, MAX_COMMAND_BYTES, codec};
 
 pub use crate::disk::last_vote::LastVoteRecord;
-pub use crate::peer_server::inquiry::InquiryAnswer;
+pub use crate::peer_server::inquiry::{CallAnswer, InquiryAnswer};
+pub use crate::peer_server::methods::NodeMethod;
 pub use crate::peer_server::warnings::WARNING_LIFE;
 pub use crate::peer_server::{PeerServer, StoreSlot};
 pub use crate::raft::read_lock::StateGuard;

@@ -1,4 +1,4 @@
-//! Answers of this node to the inquiries of all nodes.
+//! Answers of this node to the inquiries and the calls of all nodes.
 
 use std::collections::BTreeSet;
 use std::net::IpAddr;
@@ -9,9 +9,11 @@ use pontoon_proto::v1;
 use pontoon_rules::containers::workloads;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::features::policy::Policy;
+use pontoon_store::NodeMethod;
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt::wall_clock;
+use prost::Message;
 use tonic::Status;
 
 use super::inquiry::{ANSWER_TIMEOUT, TOO_MANY_DROPS};
@@ -28,14 +30,34 @@ use crate::member::monitors::{drops, holders, relay, returns};
 /// Maximum time to inspect the engine and to report this host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Lets this daemon answer inquiries.
+/// Lets this daemon answer inquiries and calls.
 pub(crate) fn serve(daemon: &Arc<Daemon>) {
     // The daemon owns the slot, so a strong reference would form a cycle.
     let weak = Arc::downgrade(daemon);
+    let running = move || weak.upgrade().ok_or_else(|| Status::unavailable("the daemon stops"));
+
+    let for_calls = running.clone();
+    daemon.slot.answer_calls(move |call| {
+        let daemon = for_calls();
+        Box::pin(async move { Ok(answer_call(&*daemon?, &call)?) })
+    });
     daemon.slot.answer_inquiries(move |request| {
-        let daemon = weak.upgrade().ok_or_else(|| Status::unavailable("the daemon stops"));
+        let daemon = running();
         Box::pin(async move { Ok(answer(&*daemon?, request).await?) })
     });
+}
+
+/// Returns the encoded response to a call; `None` for an unknown method.
+fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<Vec<u8>>, DaemonError> {
+    let member = daemon.member()?;
+
+    Ok(match call.method.as_str() {
+        v1::ListRivalsRequest::NAME => Some(v1::ListRivalsResponse { rivals: member.table().rivals() }.encode_to_vec()),
+        v1::ListTakeoversRequest::NAME => {
+            Some(v1::ListTakeoversResponse { takeovers: member.table().known_takeovers() }.encode_to_vec())
+        }
+        _ => None,
+    })
 }
 
 /// Answers each question that the request contains.
@@ -43,9 +65,6 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     let member = daemon.member()?;
     let mut answer = v1::InquireResponse::default();
 
-    if request == v1::InquireRequest::default() {
-        answer.takeovers = member.table().known_takeovers();
-    }
     answer_why(daemon, &member, &request, &mut answer).await?;
 
     for rows in request.unreported {
@@ -79,7 +98,6 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     if request.public_endpoints {
         answer.public_endpoints = relay::public_endpoints(&member, &daemon.config.names()).await?;
     }
-    answer.rivals = member.table().rivals();
     if request.holders {
         answer.holders = blocking(move || Ok(holders::own(&member))).await.unwrap_or_default();
     }

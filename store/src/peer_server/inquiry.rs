@@ -1,7 +1,7 @@
 //! Questions of one node about the host of another node. The store carries the calls, and the daemon answers them.
 //!
 //! A few nodes with public addresses are *hubs*. Each node behind NAT keeps a reverse connection to each hub, and a hub
-//! forwards the inquiries of the other nodes.
+//! forwards the inquiries and the calls of the other nodes.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -10,16 +10,18 @@ use std::time::Duration;
 
 use futures::future::{self, BoxFuture, join_all, select, select_ok};
 use futures::stream::BoxStream;
-use futures::{FutureExt, StreamExt, TryStreamExt};
+use futures::{FutureExt, StreamExt, TryFutureExt, TryStreamExt};
 use pontoon_proto::v1;
 use pontoon_proto::v1::inquiry_client::InquiryClient;
+use prost::Message;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tracing::debug;
 
 use super::StoreSlot;
-use super::reverse::{MAX_INQUIRIES, numbered};
+use super::methods::NodeMethod;
+use super::reverse::{Answer, MAX_INQUIRIES, Question, numbered};
 use super::service::{node_of, split};
 use crate::model::id::NodeId;
 use crate::model::level::RELAYS;
@@ -38,11 +40,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// Future with the answer to an inquiry.
 pub type InquiryAnswer = BoxFuture<'static, Result<v1::InquireResponse, Status>>;
 
-type Answering = Box<dyn Fn(v1::InquireRequest) -> InquiryAnswer + Send + Sync>;
+/// Future with the encoded response to a call. `None`: the daemon lacks the method.
+pub type CallAnswer = BoxFuture<'static, Result<Option<Vec<u8>>, Status>>;
 
-/// The daemon's function that answers. Clones share the function.
+type Answering<Q, A> = Arc<OnceLock<Box<dyn Fn(Q) -> A + Send + Sync>>>;
+
+/// The daemon's functions that answer. Clones share the functions.
 #[derive(Clone, Default)]
-pub(super) struct Responder(Arc<OnceLock<Answering>>);
+pub(super) struct Responder {
+    inquiries: Answering<v1::InquireRequest, InquiryAnswer>,
+    calls: Answering<v1::CallRequest, CallAnswer>,
+}
 
 impl fmt::Debug for Responder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -51,22 +59,54 @@ impl fmt::Debug for Responder {
 }
 
 impl Responder {
-    async fn answer(&self, request: v1::InquireRequest) -> Result<v1::InquireResponse, Status> {
-        self.0.get().ok_or_else(|| Status::unavailable("the daemon is starting"))?(request).await
+    async fn answer(&self, question: Question) -> Result<Answer, Status> {
+        let starting = || Status::unavailable("the daemon is starting");
+        let mut answer = Answer::default();
+
+        match question {
+            Question::Inquiry(inquiry) => answer.facts = self.inquiries.get().ok_or_else(starting)?(*inquiry).await?,
+            Question::Call(call) => answer.response = self.calls.get().ok_or_else(starting)?(call).await?,
+        }
+        Ok(answer)
     }
 }
 
 impl StoreSlot {
     /// Sets the function that answers inquiries. Only the first call counts.
     pub fn answer_inquiries(&self, answer: impl Fn(v1::InquireRequest) -> InquiryAnswer + Send + Sync + 'static) {
-        self.responder.0.get_or_init(|| Box::new(answer));
+        self.responder.inquiries.get_or_init(|| Box::new(answer));
+    }
+
+    /// Sets the function that answers the calls of methods. Only the first function counts.
+    pub fn answer_calls(&self, answer: impl Fn(v1::CallRequest) -> CallAnswer + Send + Sync + 'static) {
+        self.responder.calls.get_or_init(|| Box::new(answer));
     }
 
     /// Asks a node, which may be this node. Needs no majority. A node of an earlier release answers `Unimplemented`.
     pub fn inquire(&self, node: NodeId, request: v1::InquireRequest, limit: Duration) -> InquiryAnswer {
+        self.ask(node, Question::Inquiry(Box::new(request)), limit).map_ok(|answer| answer.facts).boxed()
+    }
+
+    /// Calls a method of a node's daemon, on the way of an inquiry. `None`: the daemon runs, but lacks the method.
+    pub fn call<M: NodeMethod>(
+        &self,
+        node: NodeId,
+        request: &M,
+        limit: Duration,
+    ) -> BoxFuture<'static, Result<Option<M::Response>, Status>> {
+        let call = v1::CallRequest { node: node.0, method: M::NAME.to_owned(), request: request.encode_to_vec() };
+        let answer = self.ask(node, Question::Call(call), limit);
+
+        Box::pin(async move {
+            let response = answer.await?.response.map(|bytes| M::Response::decode(bytes.as_slice()));
+            response.transpose().map_err(|error| Status::internal(error.to_string()))
+        })
+    }
+
+    fn ask(&self, node: NodeId, question: Question, limit: Duration) -> BoxFuture<'static, Result<Answer, Status>> {
         let slot = self.clone();
         Box::pin(async move {
-            let answer = timeout(limit, slot.call(node, request)).await;
+            let answer = timeout(limit, slot.send(node, question)).await;
             answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")))
         })
     }
@@ -76,25 +116,36 @@ impl StoreSlot {
         *self.relayed.write() = nodes;
     }
 
-    async fn call(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, Status> {
+    async fn send(&self, node: NodeId, question: Question) -> Result<Answer, Status> {
         let store = self.any()?;
         let me = store.node();
         if node == me {
-            return self.responder.answer(request).await;
+            return self.responder.answer(question).await;
         }
-        if let Some(answer) = self.reverse.ask(node, &request) {
+        if let Some(answer) = self.reverse.ask(node, &question) {
             return answer.await;
         }
 
         let is_relayed = self.relayed.read().contains(&node);
         let hops = first_hops(&store.state(), me, node, is_relayed);
+        // Some questions have effects, so an empty question finds the way.
+        let test = |hop: &NodeId| Hop::tested(&store, *hop, node, question.emptied()).boxed();
         let mut hop = match hops.as_slice() {
             [] => return Err(not_connected()),
             [only] => Hop::to(&store, *only)?,
-            // Some inquiries have effects, so an empty inquiry finds the way.
-            several => select_ok(several.iter().map(|hop| Hop::tested(&store, *hop, node).boxed())).await?.0,
+            several => select_ok(several.iter().map(test)).await?.0,
         };
-        hop.ask(node, request).await
+        hop.ask(node, question).await
+    }
+
+    /// Passes a question on, as a hub.
+    async fn forward(&self, store: &Store, node: NodeId, question: Question) -> Result<Answer, Status> {
+        let is_behind_nat = store.state().nodes.get(&node).is_some_and(|known| known.behind_nat);
+        if is_behind_nat {
+            self.reverse.ask(node, &question).ok_or_else(not_connected)?.await
+        } else {
+            Hop::to(store, node)?.ask(node, question).await
+        }
     }
 
     /// Keeps a reverse connection to each hub, and answers the inquiries there. Never ends.
@@ -133,8 +184,9 @@ impl StoreSlot {
         let inquiries = hop.client.reverse(request).await?.into_inner();
 
         let answers = &answers;
-        let answer = |v1::NumberedInquiry { number, inquiry }| async move {
-            let result = self.responder.answer(inquiry.unwrap_or_default()).await;
+        let answer = |inquiry: v1::NumberedInquiry| async move {
+            let number = inquiry.number;
+            let result = self.responder.answer(inquiry.into()).await;
             answers.send(numbered(number, result)).await.map_err(|_| Status::unavailable("the hub takes no answers"))
         };
         inquiries.try_for_each_concurrent(MAX_INQUIRIES, answer).await
@@ -185,13 +237,25 @@ impl Hop {
     }
 
     /// Returns the connection to a node, once `target` has answered there.
-    async fn tested(store: &Store, node: NodeId, target: NodeId) -> Result<Self, Status> {
+    async fn tested(store: &Store, node: NodeId, target: NodeId, test: Question) -> Result<Self, Status> {
         let mut hop = Self::to(store, node)?;
-        hop.ask(target, v1::InquireRequest::default()).await?;
+        hop.ask(target, test).await?;
         Ok(hop)
     }
 
-    async fn ask(&mut self, target: NodeId, inquiry: v1::InquireRequest) -> Result<v1::InquireResponse, Status> {
+    async fn ask(&mut self, target: NodeId, question: Question) -> Result<Answer, Status> {
+        let mut answer = Answer::default();
+        match question {
+            Question::Inquiry(inquiry) => answer.facts = self.inquire(target, *inquiry).await?,
+            Question::Call(call) => {
+                let result = self.client.call(self.channels.request(self.raft_id, call)).await;
+                answer.response = response_of(result.map(Response::into_inner), target == self.node)?;
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn inquire(&mut self, target: NodeId, inquiry: v1::InquireRequest) -> Result<v1::InquireResponse, Status> {
         let answer = if target == self.node {
             self.client.inquire(self.channels.request(self.raft_id, inquiry)).await
         } else {
@@ -199,6 +263,16 @@ impl Hop {
             self.client.forward_inquiry(self.channels.request(self.raft_id, request)).await
         };
         answer.map(Response::into_inner)
+    }
+}
+
+/// Returns the response in the result of a call. A hub of an earlier release tells nothing about the called node.
+fn response_of(result: Result<v1::CallResponse, Status>, is_direct: bool) -> Result<Option<Vec<u8>>, Status> {
+    match result {
+        Ok(answer) => Ok(answer.response),
+        Err(status) if status.code() != Code::Unimplemented => Err(status),
+        Err(_) if is_direct => Ok(None),
+        Err(_) => Err(Status::unavailable("the hub runs an earlier release, and passes no calls on")),
     }
 }
 
@@ -210,7 +284,8 @@ pub(super) struct InquiryService(pub(super) StoreSlot);
 impl v1::inquiry_server::Inquiry for InquiryService {
     async fn inquire(&self, request: Request<v1::InquireRequest>) -> Result<Response<v1::InquireResponse>, Status> {
         self.0.current_member(&request).await?;
-        self.0.responder.answer(request.into_inner()).await.map(Response::new)
+        let question = Question::Inquiry(Box::new(request.into_inner()));
+        Ok(Response::new(self.0.responder.answer(question).await?.facts))
     }
 
     async fn forward_inquiry(
@@ -219,15 +294,22 @@ impl v1::inquiry_server::Inquiry for InquiryService {
     ) -> Result<Response<v1::InquireResponse>, Status> {
         let store = self.0.current_member(&request).await?;
         let node = NodeId(request.get_ref().node);
-        let inquiry = request.into_inner().inquiry.unwrap_or_default();
-        let is_behind_nat = store.state().nodes.get(&node).is_some_and(|known| known.behind_nat);
+        let question = Question::Inquiry(Box::new(request.into_inner().inquiry.unwrap_or_default()));
 
-        let answer = if is_behind_nat {
-            self.0.reverse.ask(node, &inquiry).ok_or_else(not_connected)?.await
+        Ok(Response::new(self.0.forward(&store, node, question).await?.facts))
+    }
+
+    async fn call(&self, request: Request<v1::CallRequest>) -> Result<Response<v1::CallResponse>, Status> {
+        let store = self.0.current_member(&request).await?;
+        let node = NodeId(request.get_ref().node);
+        let question = Question::Call(request.into_inner());
+
+        let answer = if node == store.node() {
+            self.0.responder.answer(question).await?
         } else {
-            Hop::to(&store, node)?.ask(node, inquiry).await
+            self.0.forward(&store, node, question).await?
         };
-        answer.map(Response::new)
+        Ok(Response::new(v1::CallResponse { response: answer.response }))
     }
 
     type ReverseStream = BoxStream<'static, Result<v1::NumberedInquiry, Status>>;
@@ -243,5 +325,21 @@ impl v1::inquiry_server::Inquiry for InquiryService {
 
         let inquiries = self.0.reverse.accept(node_of(&store, caller)?, answers).map(Ok);
         Ok(Response::new(inquiries.take_until(removed.boxed()).take_until(store.jobs.lifecycle.ended()).boxed()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_earlier_daemon_lacks_the_method_but_an_earlier_hub_is_no_answer() {
+        let code = |result, is_direct| response_of(result, is_direct).map_err(|status| status.code());
+        let refusal = || Err(Status::unimplemented(""));
+
+        assert_eq!(code(refusal(), true), Ok(None));
+        assert_eq!(code(refusal(), false), Err(Code::Unavailable));
+        assert_eq!(code(Err(Status::deadline_exceeded("")), true), Err(Code::DeadlineExceeded));
+        assert_eq!(code(Ok(v1::CallResponse { response: Some(Vec::new()) }), false), Ok(Some(Vec::new())));
     }
 }

@@ -3,6 +3,7 @@
 mod accept;
 pub(crate) mod denials;
 pub(crate) mod inquiry;
+pub(crate) mod methods;
 mod reverse;
 pub(crate) mod service;
 pub(crate) mod warnings;

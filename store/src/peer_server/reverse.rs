@@ -17,6 +17,44 @@ use crate::model::id::NodeId;
 /// Maximum number of unsent inquiries on a connection, and of inquiries that a node answers at a time.
 pub(super) const MAX_INQUIRIES: usize = 256;
 
+/// Message that can reach a node through a hub.
+#[derive(Debug, Clone)]
+pub(super) enum Question {
+    Inquiry(Box<v1::InquireRequest>),
+    Call(v1::CallRequest),
+}
+
+/// Answer to a [`Question`]. The part for the other kind of question is empty.
+#[derive(Debug, Default)]
+pub(super) struct Answer {
+    pub(super) facts: v1::InquireResponse,
+    /// Encoded response to a call. `None`: the daemon lacks the method.
+    pub(super) response: Option<Vec<u8>>,
+}
+
+impl Question {
+    /// Returns a question of the same kind without any effect.
+    pub(super) fn emptied(&self) -> Self {
+        match self {
+            Self::Inquiry(_) => Self::Inquiry(Box::default()),
+            Self::Call(call) => Self::Call(v1::CallRequest { node: call.node, ..Default::default() }),
+        }
+    }
+
+    fn numbered(&self, number: u64) -> v1::NumberedInquiry {
+        match self.clone() {
+            Self::Inquiry(inquiry) => v1::NumberedInquiry { number, inquiry: Some(*inquiry), call: None },
+            Self::Call(call) => v1::NumberedInquiry { number, inquiry: None, call: Some(call) },
+        }
+    }
+}
+
+impl From<v1::NumberedInquiry> for Question {
+    fn from(numbered: v1::NumberedInquiry) -> Self {
+        numbered.call.map_or_else(|| Self::Inquiry(Box::new(numbered.inquiry.unwrap_or_default())), Self::Call)
+    }
+}
+
 /// Latest connection of each node behind NAT to this node. Clones share the connections.
 #[derive(Debug, Clone, Default)]
 pub(super) struct ReverseConnections(Arc<Mutex<BTreeMap<NodeId, Weak<Mutex<ReverseConnection>>>>>);
@@ -56,12 +94,8 @@ impl ReverseConnections {
         ReceiverStream::new(unsent).take_until(deliveries).boxed()
     }
 
-    /// Sends an inquiry, and returns the future answer. `None`: the node has no connection to this node.
-    pub(super) fn ask(
-        &self,
-        node: NodeId,
-        inquiry: &v1::InquireRequest,
-    ) -> Option<BoxFuture<'static, Result<v1::InquireResponse, Status>>> {
+    /// Sends a question, and returns the future answer. `None`: the node has no connection to this node.
+    pub(super) fn ask(&self, node: NodeId, question: &Question) -> Option<BoxFuture<'static, Result<Answer, Status>>> {
         let connection = self.0.lock().get(&node)?.upgrade()?;
         let mut connection = connection.lock();
         connection.waiting.retain(|_, asker| !asker.is_closed());
@@ -69,12 +103,12 @@ impl ReverseConnections {
 
         let number = connection.number;
         let (asker, answered) = oneshot::channel();
-        if connection.inquiries.try_send(v1::NumberedInquiry { number, inquiry: Some(inquiry.clone()) }).is_ok() {
+        if connection.inquiries.try_send(question.numbered(number)).is_ok() {
             connection.waiting.insert(number, asker);
         }
 
         let answer = answered.map(|answered| match answered {
-            Ok(v1::NumberedAnswer { answer: Some(answer), .. }) => Ok(answer),
+            Ok(v1::NumberedAnswer { answer: Some(facts), response, .. }) => Ok(Answer { facts, response }),
             Ok(failed) => Err(Status::new(failed.code.into(), failed.message)),
             Err(_) => Err(Status::unavailable("the connection of the node behind NAT is broken")),
         });
@@ -82,12 +116,11 @@ impl ReverseConnections {
     }
 }
 
-/// Returns the message for the result of an inquiry.
-pub(super) fn numbered(number: u64, result: Result<v1::InquireResponse, Status>) -> v1::NumberedAnswer {
+/// Returns the message for the result of a question.
+pub(super) fn numbered(number: u64, result: Result<Answer, Status>) -> v1::NumberedAnswer {
+    let empty = v1::NumberedAnswer { number, ..Default::default() };
     match result {
-        Ok(answer) => v1::NumberedAnswer { number, answer: Some(answer), ..Default::default() },
-        Err(status) => {
-            v1::NumberedAnswer { number, answer: None, code: status.code().into(), message: status.message().into() }
-        }
+        Ok(Answer { facts, response }) => v1::NumberedAnswer { answer: Some(facts), response, ..empty },
+        Err(status) => v1::NumberedAnswer { code: status.code().into(), message: status.message().into(), ..empty },
     }
 }

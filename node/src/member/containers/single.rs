@@ -1,7 +1,5 @@
 //! Asks the other hosts about the rivals of this host's containers with the label `pontoon.single`.
 //! [`pontoon_rules::containers::single`] decides.
-//!
-//! The question is an inquiry without a field of its own, because only inquiries reach a node behind NAT.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -47,7 +45,7 @@ impl HostTable<'_> {
         self.member.containers.roles.current()
     }
 
-    /// Returns the rivals that this node knows, for the answer to an inquiry.
+    /// Returns the rivals that this node knows, for the answer to another node.
     pub(crate) fn rivals(self) -> Vec<v1::Rival> {
         self.roles().answer(&self.member.view(), self.member.node())
     }
@@ -170,17 +168,26 @@ async fn ask(member: &Member, slot: &StoreSlot, roles: &Roles) -> Answers {
 
     let mut calls = Vec::new();
     for node in nodes.into_iter().filter(|node| !outages.contains_key(node)) {
-        let call = slot.inquire(node, question(member, uninformed.get(&node)), ANSWER_TIMEOUT);
-        calls.push(async move { Some((node, call.await.ok()?.rivals)) });
+        let rows = uninformed.get(&node).map(|missed| slot.inquire(node, rows_for(member, missed), ANSWER_TIMEOUT));
+        let rivals = slot.call(node, &v1::ListRivalsRequest {}, ANSWER_TIMEOUT);
+
+        calls.push(async move {
+            // An answer counts as proof that the node has the rows.
+            if let Some(rows) = rows {
+                rows.await.ok()?;
+            }
+            // A daemon without the method knows no roles, and the view has its containers.
+            Some((node, rivals.await.ok()?.unwrap_or_default().rivals))
+        });
     }
 
     let answers: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CALLS).collect().await;
     answers.into_iter().flatten().collect()
 }
 
-/// Returns the question to a node, with this node's rows on the networks whose new holder the node may have missed.
-fn question(member: &Member, missed: Option<&BTreeSet<NetworkId>>) -> v1::InquireRequest {
-    let unreported = missed.into_iter().flatten().filter_map(|network| sharing::rows_on(member, *network)).collect();
+/// Returns an inquiry with this node's rows on the networks whose new holder a node may have missed.
+fn rows_for(member: &Member, missed: &BTreeSet<NetworkId>) -> v1::InquireRequest {
+    let unreported = missed.iter().filter_map(|network| sharing::rows_on(member, *network)).collect();
     v1::InquireRequest { unreported, ..v1::InquireRequest::default() }
 }
 
@@ -202,7 +209,7 @@ async fn call_absent_hosts(member: &Member, slot: &StoreSlot) {
         let outages = member.paths().outages();
         let may_be_cut_off = |node: &NodeId| outages.get(node).is_none_or(|outage| *outage == Outage::HostDown);
         for (node, networks) in uninformed.iter().filter(|(node, _)| may_be_cut_off(node)).take(MAX_TESTS) {
-            calls.push(slot.inquire(*node, question(member, Some(networks)), ANSWER_TIMEOUT));
+            calls.push(slot.inquire(*node, rows_for(member, networks), ANSWER_TIMEOUT));
         }
 
         let pause = Instant::now() + SHORT_INTERVAL;

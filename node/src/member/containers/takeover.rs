@@ -49,7 +49,8 @@ impl HostTable<'_> {
     /// containers before the log or a taker has told this node anything.
     pub(crate) async fn ask_for_takeovers(self, slot: &StoreSlot) {
         let ask = async |node| {
-            let Ok(answer) = slot.inquire(node, v1::InquireRequest::default(), ANSWER_TIMEOUT).await else { return };
+            // A daemon without the method knows no takeovers.
+            let Ok(Some(answer)) = slot.call(node, &v1::ListTakeoversRequest {}, ANSWER_TIMEOUT).await else { return };
             let takeovers: Vec<Takeover> = answer.takeovers.into_iter().filter_map(|one| one.try_into().ok()).collect();
 
             if let Err(error) = self.learn(&takeovers).await {

@@ -1,0 +1,22 @@
+//! The methods that one daemon calls on another through [`StoreSlot::call`](super::StoreSlot::call).
+
+use pontoon_proto::v1;
+use prost::Message;
+
+/// Request of a method. inquiry.proto describes the methods.
+pub trait NodeMethod: Message + Default {
+    /// Name of the method on the wire.
+    const NAME: &str;
+    /// Answer of the method.
+    type Response: Message + Default;
+}
+
+impl NodeMethod for v1::ListRivalsRequest {
+    const NAME: &str = "ListRivals";
+    type Response = v1::ListRivalsResponse;
+}
+
+impl NodeMethod for v1::ListTakeoversRequest {
+    const NAME: &str = "ListTakeovers";
+    type Response = v1::ListTakeoversResponse;
+}
