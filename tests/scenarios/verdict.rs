@@ -1,5 +1,6 @@
 //! `status`, `doctor`, the page, the metrics and the health check give one verdict, which agrees with a write.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
@@ -39,6 +40,21 @@ fn shows(cluster: &Cluster, host: usize, line: &str, words: &[&str]) -> Result<S
         let text = text(cluster, host, line)?;
         ensure!(words.iter().all(|word| text.contains(word)), "{text}");
         Ok(text)
+    })
+}
+
+/// Waits until the warnings without a cause have exactly these codes. Each warning must have all its parts.
+fn warns_only_of(cluster: &mut Cluster, host: usize, codes: &[&str]) -> Result<()> {
+    wait_for(&format!("h{} to warn only of {codes:?}", host + 1), SOON, || {
+        let status = cluster.status(host)?;
+        let problems = status["problems"].as_array().context("no problems")?;
+        let is_whole = |problem: &Value| ["title", "evidence", "cure"].iter().all(|part| problem[part] != "");
+        ensure!(problems.iter().all(is_whole), "{problems:#?}");
+
+        let visible = problems.iter().filter(|problem| problem["cause"] == "");
+        let found: BTreeSet<&str> = visible.filter_map(|problem| problem["code"].as_str()).collect();
+        ensure!(found == codes.iter().copied().collect(), "{problems:#?}");
+        Ok(())
     })
 }
 
@@ -138,8 +154,10 @@ fn without_a_leader_every_report_is_a_failure() -> Result<()> {
         cluster.daemon(other).kill9()?;
         all_agree(cluster, leader, NO_LEADER)?;
         shows(cluster, 3, "status", &[NO_LEADER, &format!("pontoon recover on h{}", leader + 1)])?;
+        warns_only_of(cluster, leader, &["no_leader", "node_down"])?;
         cluster.daemon(follower).resume()?;
-        all_agree(cluster, follower, "warning: 3 of 4 nodes are ready")
+        all_agree(cluster, follower, "warning: 3 of 4 nodes are ready")?;
+        [leader, follower, 3].into_iter().try_for_each(|host| warns_only_of(cluster, host, &["node_down"]))
     })
 }
 
@@ -174,6 +192,7 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
         finds_outage(cluster, "daemon_hung")?;
         cluster.cut(0)?;
         finds_outage(cluster, "host_down")?;
+        warns_only_of(cluster, 1, &["no_leader", "node_down"])?;
         has_paths(cluster, 1, &["h2 h1 VXLAN host down - -"])?;
         shows(cluster, 1, "lease ls --stale", &["node down"])?;
         shows(cluster, 1, "ping db", &["does not answer: node h1 is down"])?;
@@ -196,7 +215,8 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
         shows(cluster, 0, "status", &["warning: 1 of 2 nodes are ready", "start pontoond on h2"])?;
         ensure!(!text(cluster, 0, "network inspect n")?.contains("node down"), "the container still runs");
         cluster.cut(1)?;
-        shows(cluster, 0, "network inspect n", &["node down"]).map(drop)
+        shows(cluster, 0, "network inspect n", &["node down"])?;
+        warns_only_of(cluster, 0, &["node_down"])
     })
 }
 
@@ -234,6 +254,7 @@ fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
         let problems = cluster.status(0)?["problems"].take();
         let is_of_h2 = |problem: &serde_json::Value| problem["code"] == "broken_path" && problem["node"] == "h2";
         ensure!(problems.as_array().is_some_and(|problems| problems.iter().any(is_of_h2)), "{problems}");
+        warns_only_of(cluster, 0, &["broken_path"])?;
         let mut broken = working;
         (broken[3], broken[5]) = ("h2 h3 VXLAN broken - -", "h3 h2 VXLAN broken - -");
         (0..3).try_for_each(|host| has_paths(cluster, host, &broken))?;

@@ -129,11 +129,6 @@ pub(super) fn tunnels(state: &State, me: NodeId, observed: &TunnelTest) -> Vec<v
     statuses
 }
 
-/// Returns the warnings about the encryption of the cluster.
-pub(super) fn warnings(state: &State) -> Vec<String> {
-    warning_texts(doctor::encryption(state))
-}
-
 /// Returns the warning about a new plain network that NAT cuts apart.
 pub(super) fn creation_warnings(state: &State, network: &Network) -> Vec<String> {
     warning_texts(doctor::plain_across_nat(state, network, state.nodes.values()))
@@ -148,15 +143,15 @@ pub(super) fn attach_warnings(state: &State, network: NetworkId) -> Vec<String> 
     warning_texts(doctor::plain_across_nat(state, network, on_network))
 }
 
-/// Returns the warnings about this node's tunnels to the nodes whose daemon runs.
-pub(super) fn own_warnings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<String> {
+/// Returns the findings about this node's tunnels to the nodes whose daemon runs.
+pub(super) fn own_findings(member: &Member, state: &State, runs: impl Fn(&NodeId) -> bool) -> Vec<Finding> {
     let observed = member.monitors.tunnels.latest();
     let mut troubled = member.paths().tunnels.unreached();
     troubled.extend(member.paths().relays.clone().into_keys().filter(|node| observed.answered.contains(node)));
 
     let findings =
         troubled.into_iter().filter(runs).filter_map(|other| doctor::tunnel(state, member.node(), other, &observed));
-    warning_texts(findings.chain([doctor::clear_packets(&observed)]))
+    findings.chain([doctor::clear_packets(&observed)]).collect()
 }
 
 /// Returns the texts of the findings that report a problem.

@@ -82,7 +82,7 @@ async fn to_post(daemon: &Daemon) -> Option<Post> {
     });
 
     let failed_step = member.reconciler.status().borrow().failures.first().cloned();
-    warnings.extend(failed_step.map(|step| Code::StepFails.of_text(format!("a step fails: {step}"))));
+    warnings.extend(failed_step.map(|step| Code::StepFails.of_error(format!("a step fails: {step}"))));
     warnings.extend(of_tasks(&tasks::describe(daemon)));
 
     let mut problems = limited(warnings);

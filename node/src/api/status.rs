@@ -152,7 +152,7 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             disk_full: answers.others.disk_full,
             is_stalled,
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
-            warnings: response.problems.len(),
+            warnings: response.problems.iter().filter(|problem| problem.cause.is_empty()).count(),
         };
         cluster_view::own_obstacle(member, &reach.place)
             .unwrap_or_else(|| most_urgent(daemon, member, verdict::verdict(reach, &condition)))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pontoon_proto::v1;
+use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_store::Outlook;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, ConfigureCluster, Outcome};
@@ -106,12 +107,12 @@ pub(crate) async fn configure(
 
 /// Returns warnings about voters that do not answer or are demoted. Each warning names the replacement, if there is
 /// one.
-pub(crate) fn warnings(state: &State, outlook: &[Outlook]) -> Vec<String> {
+pub(crate) fn warnings(state: &State, outlook: &[Outlook]) -> Vec<Warning> {
     let after = state.cluster.as_ref().map_or(Cluster::REPLACE_AFTER, Cluster::replace_after);
     outlook.iter().filter_map(|outlook| warning(state, outlook, after)).collect()
 }
 
-fn warning(state: &State, outlook: &Outlook, after: Duration) -> Option<String> {
+fn warning(state: &State, outlook: &Outlook, after: Duration) -> Option<Warning> {
     let name = |id: RaftId| state.node_with_raft_id(id).map(|node| node.name.as_str());
     let voter = name(outlook.voter)?;
     let successor = outlook.successor.and_then(name);
@@ -124,9 +125,16 @@ fn warning(state: &State, outlook: &Outlook, after: Duration) -> Option<String> 
     Some(match (outlook.demoted, successor) {
         // Another node is already replacing the voter.
         (true, Some(_)) => return None,
-        (true, None) => format!("voter {voter} is demoted, but still votes: no other node can replace the voter"),
-        (false, Some(successor)) => format!("{silent}: node {successor} replaces the voter after {}", rounded(after)),
-        (false, None) => format!("{silent}; no other node can replace the voter: bring the voter back, or add a node"),
+        (true, None) => Code::VoterDemoted.with(
+            format!("voter {voter} is demoted, but still votes: no other node can replace the voter"),
+            "add a node that may vote",
+        ),
+        (false, Some(successor)) => Code::VoterSilent.with(
+            format!("{silent}: node {successor} replaces the voter after {}", rounded(after)),
+            "bring the voter back, or wait",
+        ),
+        (false, None) => Code::VoterSilent
+            .with(format!("{silent}; no other node can replace the voter"), "bring the voter back, or add a node"),
     })
 }
 
@@ -156,24 +164,27 @@ mod tests {
         let cases = [
             (
                 outlook(3, Some(130), Some(2)),
-                "voter node3 has not answered for 2 min 10 s: node node2 replaces the voter after 5 min",
+                "voter node3 has not answered for 2 min 10 s: node node2 replaces the voter after 5 min; bring the voter back, or wait",
             ),
             (
                 outlook(3, Some(360), None),
-                "voter node3 has not answered for 6 min; no other node can replace the voter: bring the voter back, or add a node",
+                "voter node3 has not answered for 6 min; no other node can replace the voter; bring the voter back, or add a node",
             ),
             (
                 outlook(3, None, None),
-                "voter node3 does not answer; no other node can replace the voter: bring the voter back, or add a node",
+                "voter node3 does not answer; no other node can replace the voter; bring the voter back, or add a node",
             ),
-            (demoted(None), "voter node2 is demoted, but still votes: no other node can replace the voter"),
+            (
+                demoted(None),
+                "voter node2 is demoted, but still votes: no other node can replace the voter; add a node that may vote",
+            ),
         ];
         let looks: Vec<Outlook> = cases.iter().map(|(outlook, _)| outlook.clone()).collect();
-        assert_eq!(warnings(&state, &looks), cases.map(|(_, text)| text));
+        assert_eq!(Vec::from_iter(warnings(&state, &looks).iter().map(Warning::text)), cases.map(|(_, text)| text));
         assert!(warnings(&state, &[demoted(Some(3)), outlook(99, None, None)]).is_empty());
         state.cluster.as_mut().unwrap().replace_after = Some(Duration::from_secs(5));
-        let [text] = <[String; 1]>::try_from(warnings(&state, &[outlook(3, None, Some(2))])).unwrap();
-        assert_eq!(text, "voter node3 does not answer: node node2 replaces the voter after 5 s");
+        let [warning] = <[Warning; 1]>::try_from(warnings(&state, &[outlook(3, None, Some(2))])).unwrap();
+        assert_eq!(warning.evidence, "voter node3 does not answer: node node2 replaces the voter after 5 s");
     }
 
     #[test]

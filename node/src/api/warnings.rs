@@ -5,7 +5,7 @@ use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::containers::ineffective::idle_labels;
 use pontoon_rules::containers::{single, takeover, volumes};
-use pontoon_rules::diagnosis::doctor::{narrow_paths, overflow};
+use pontoon_rules::diagnosis::doctor::{self, Finding, Severity, narrow_paths, overflow};
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::features::{discovery, movable, policy, services};
@@ -24,8 +24,21 @@ use crate::member::{Member, cluster_view, rollback};
 use crate::reconcile::DataPlaneStatus;
 
 /// Background tasks whose work is to write to the log or to the disk.
-const WRITING_TASKS: [&str; 8] =
-    ["collect", "containers", "discovery", "ipv6", "labels", "report", "services", "sharing"];
+const WRITING_TASKS: &[&str] = &[
+    "collect",
+    "containers",
+    "discovery",
+    "ipv6",
+    "labels",
+    "membership",
+    "path-mtu",
+    "presence",
+    "report",
+    "services",
+    "sharing",
+    "single",
+    "table",
+];
 
 /// Kinds of warnings that `pontoon service ls` shows too.
 const ABOUT_SERVICES: [Code; 9] = [
@@ -57,11 +70,10 @@ pub(super) fn of_cluster(
     }
 
     warnings.extend(state.nodes.values().filter_map(|node| small_mtu(node, state)));
-    warnings.extend(narrow_paths(state).into_iter().map(|finding| Code::NarrowPath.of_finding(finding)));
+    warnings.extend(found(Code::NarrowPath, narrow_paths(state)));
     warnings.extend(stalled_replicas(state, status));
 
-    let addresses = cluster_view::address_findings(&reach.place);
-    warnings.extend(addresses.into_iter().map(|finding| Code::NodeAddress.of_finding(finding)));
+    warnings.extend(found(Code::NodeAddress, cluster_view::address_findings(&reach.place)));
     for rollback in rollback::apart(state, status) {
         warnings.push(Code::OldDataFolder.with(rollback.evidence, rollback.cure));
     }
@@ -69,9 +81,9 @@ pub(super) fn of_cluster(
     // Most daemons of a locked cluster lack the unlock key on purpose.
     warnings.extend(coded(Code::UnlockKey, lock::warning(member, state).filter(|_| member.store().is_locked(state))));
     if status.leader.is_some() && status.stopped.is_none() {
-        warnings.extend(coded(Code::Voters, voting::warnings(state, outlook)));
+        warnings.extend(voting::warnings(state, outlook));
     }
-    warnings.extend(coded(Code::Encryption, encryption::warnings(state)));
+    warnings.extend(found(Code::Encryption, doctor::encryption(state)));
 
     warnings.extend(of_applications(member, state));
     warnings
@@ -108,13 +120,13 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<Warning> {
 
     let mut warnings = Vec::new();
     if reach.needs_voters() {
-        let text =
+        let evidence =
             "the cluster rejects changes after the loss of one more voter (running containers keep their network)";
-        warnings.push(Code::FragileMajority.of_text(text));
+        warnings.push(Code::FragileMajority.with(evidence, "bring a lost voter back, or add a node that may vote"));
     }
     if reach.place.leader.is_none() && reach.place.standstill.is_none() {
-        let text = format!("no leader: {}; containers keep their network", reach.leader_cure());
-        warnings.push(Code::NoLeader.of_text(text));
+        let evidence = "no leader: the cluster rejects changes, and containers keep their network";
+        warnings.push(Code::NoLeader.with(evidence, reach.leader_cure()));
         warnings.extend(coded(Code::CertificateRejected, member.distrust()));
     }
     warnings
@@ -146,7 +158,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(coded(Code::ContainerExits, member.events.exits.lock().warnings(state, &facts, wall_clock())));
 
     let overflows = daemon.neighbours.tables();
-    warnings.extend(overflows.iter().filter_map(overflow).map(|finding| Code::NeighbourTable.of_finding(finding)));
+    warnings.extend(found(Code::NeighbourTable, overflows.iter().filter_map(overflow)));
     warnings.extend(coded(Code::HostSetup, of_this_host(state, &member.reconciler.status().borrow())));
     warnings
 }
@@ -160,8 +172,8 @@ fn of_other_hosts(member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> V
     // A node whose daemon or host is silent anyway needs no firewall rule.
     let runs = |id: &NodeId| status.leader.is_some() && !reach.outages.contains_key(id);
     let unreached = member.paths().plain.unreached().into_iter().filter(runs).collect();
-    warnings.extend(coded(Code::BrokenPath, cluster_view::unreached(member, &reach.place, &unreached)));
-    warnings.extend(coded(Code::Tunnel, encryption::own_warnings(member, state, runs)));
+    warnings.extend(found(Code::BrokenPath, cluster_view::unreached(member, &reach.place, &unreached)));
+    warnings.extend(found(Code::Tunnel, encryption::own_findings(member, state, runs)));
 
     let name_of = |id: &NodeId| state.nodes.get(id).map(|node| node.name.as_str());
     let clocks = member.monitors.clocks.lock().clone();
@@ -182,7 +194,7 @@ fn of_other_hosts(member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> V
 pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item = v1::Problem> {
     let of_node = |warning: &v1::NodeWarning| {
         let coded = warning.problem.clone().filter(|problem| !problem.code.is_empty());
-        let problem = coded.unwrap_or_else(|| Code::Uncoded.of_text(&warning.text).into());
+        let problem = coded.unwrap_or_else(|| Code::Uncoded.with(&warning.text, "").into());
         v1::Problem { node: warning.node.clone(), ..problem }
     };
 
@@ -195,7 +207,7 @@ pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item
 pub(crate) fn of_tasks(tasks: &[v1::TaskStatus]) -> impl Iterator<Item = Warning> {
     tasks.iter().filter(|task| task.state() == v1::TaskState::Failing).map(|task| {
         let code = if WRITING_TASKS.contains(&&*task.name) { Code::WriteFails } else { Code::TaskFails };
-        code.of_text(format!("the background task {} fails: {}", task.name, task.last_error))
+        code.of_error(format!("the background task {} fails: {}", task.name, task.last_error))
     })
 }
 
@@ -211,7 +223,13 @@ pub(super) fn own_texts(problems: &mut [v1::Problem]) -> impl Iterator<Item = &m
     own.flat_map(|problem| [&mut problem.evidence, &mut problem.cure])
 }
 
-/// Gives a code to texts that have their cures.
+/// Gives a code to the findings of `pontoon doctor` that report a problem.
+fn found(code: Code, findings: impl IntoIterator<Item = Finding>) -> impl Iterator<Item = Warning> {
+    let problems = findings.into_iter().filter(|finding| finding.level != Severity::Ok);
+    problems.map(move |finding| code.of_finding(finding))
+}
+
+/// Gives a code to texts of the form `evidence; cure`.
 fn coded(code: Code, texts: impl IntoIterator<Item = String>) -> impl Iterator<Item = Warning> {
     texts.into_iter().map(move |text| code.of_text(text))
 }
@@ -242,7 +260,7 @@ fn disk_space_warning(status: &StoreStatus, observes: bool) -> Option<Warning> {
              fetches them again"
         }
     };
-    Some(Code::DiskFull.of_text(format!("{}: {what}", status.disk_space.text())))
+    Some(Code::DiskFull.with(format!("{}: {what}", status.disk_space.text()), "free some space on that disk"))
 }
 
 /// Returns a warning if the state is only in memory because of a full disk.

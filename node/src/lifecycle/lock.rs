@@ -110,13 +110,13 @@ pub(crate) fn is_locked(member: &Member) -> Option<bool> {
 pub(crate) fn warning(member: &Member, state: &State) -> Option<String> {
     if member.store().is_locked(state) {
         let warning = "this cluster is locked, and this daemon has not received the unlock key since its start: the \
-                       daemon cannot issue certificates (pontoon cluster unlock)";
+                       daemon cannot issue certificates; run pontoon cluster unlock";
         return Some(warning.to_owned());
     }
 
     member.store().lacks_key(state).then(|| {
         "cluster.key in the data folder is missing, or belongs to another cluster: this node cannot issue \
-         certificates, and no node can join through this node. Copy cluster.key from the data folder of another voter, \
+         certificates, and no node can join through this node; copy cluster.key from the data folder of another voter, \
          or from a backup of this data folder, and restart pontoond"
             .to_owned()
     })

@@ -213,7 +213,7 @@ pub(crate) fn warning(own: Option<&Certified>, now: Timestamp) -> Option<String>
     if now < own.from {
         let from = own.from;
         return Some(format!(
-            "this node's certificate begins at {from}, but the clock of this host shows {now}: correct the clock if \
+            "this node's certificate begins at {from}, but the clock of this host shows {now}; correct the clock if \
              it is wrong; otherwise the task certificate renews the certificate"
         ));
     }
@@ -221,7 +221,7 @@ pub(crate) fn warning(own: Option<&Certified>, now: Timestamp) -> Option<String>
         let until = own.until;
         return Some(format!(
             "this node's certificate ended at {until}, and the clock of this host shows {now}: the other nodes reject \
-             this node until the task certificate renews the certificate"
+             this node until the task certificate renews the certificate; see the error of that task"
         ));
     }
 
@@ -230,7 +230,7 @@ pub(crate) fn warning(own: Option<&Certified>, now: Timestamp) -> Option<String>
     (left < tenth).then(|| {
         let until = own.until;
         format!(
-            "this node's certificate ends at {until} and could not be renewed: see the error of the task certificate"
+            "this node's certificate ends at {until} and could not be renewed; see the error of the task certificate"
         )
     })
 }

@@ -70,8 +70,8 @@ pub(crate) fn is_vxlan_port_taken(member: &Member) -> bool {
     member.reconciler.status().borrow().failures.iter().any(|failure| failure.contains(VXLAN_PORT_TAKEN))
 }
 
-/// Returns a warning for each node without a reply to VXLAN probes.
-pub(crate) fn unreached(member: &Member, place: &ClusterView<'_>, silent: &BTreeSet<NodeId>) -> Vec<String> {
+/// Returns a finding for each node without a reply to VXLAN probes.
+pub(crate) fn unreached(member: &Member, place: &ClusterView<'_>, silent: &BTreeSet<NodeId>) -> Vec<Finding> {
     if silent.is_empty() || is_vxlan_port_taken(member) {
         return Vec::new();
     }
@@ -81,5 +81,5 @@ pub(crate) fn unreached(member: &Member, place: &ClusterView<'_>, silent: &BTree
     for finding in &mut findings {
         member.monitors.losses.explain(finding);
     }
-    findings.into_iter().map(Finding::warning_text).collect()
+    findings
 }

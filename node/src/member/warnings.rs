@@ -26,7 +26,7 @@ impl Warnings {
         self.present.lock().insert(code, warnings);
     }
 
-    /// Replaces the warnings of one kind with texts that have their cures.
+    /// Replaces the warnings of one kind with texts of the form `evidence; cure`.
     pub(crate) fn set_texts(&self, code: Code, texts: impl IntoIterator<Item = String>) {
         self.set(code, texts.into_iter().map(|text| code.of_text(text)));
     }
@@ -51,7 +51,7 @@ impl Warnings {
         }
     }
 
-    /// Warns for an hour of a change without effect. The text names the object, the host, the reason and the cure.
+    /// Warns for an hour of a change without effect. The text has the form `evidence; cure`.
     pub(crate) fn add_past(&self, text: String) {
         let mut past = self.past.lock();
         past.retain(|(_, known)| *known != text);

@@ -24,11 +24,11 @@ const PERIOD: Duration = Duration::from_secs(3);
 /// Warning in `pontoon status` if [`LACKS_RULES`] is true.
 const LACKS_RULES_NOTE: &str = "this kernel lacks some rules for published ports, so a client of several hosts can lose \
                                 connections, a server with connected UDP sockets can lose datagrams, and -p misses a \
-                                server that binds its own name: follow pontoon doctor, and restart pontoond";
+                                server that binds its own name; follow pontoon doctor, and restart pontoond";
 
 /// Warning in `pontoon status` if a backend of a UDP port lacks the rules that write to a header.
 const USER_NAMESPACE_NOTE: &str = "a backend of a published UDP port has its own user namespace, in which this kernel \
-                                   refuses a rule for the replies, so clients may get none: run the backend with \
+                                   refuses a rule for the replies, so clients may get none; run the backend with \
                                    --userns host, or userns_mode: host in a compose file";
 
 /// True if the kernel refuses the trial of the rules for services. The trial runs once for each process.

@@ -98,7 +98,7 @@ fn workload_with_notes(
     let RunningContainer { id, name, aliases, labels, stopping, .. } = container;
     for key in &labels.inherited {
         notes.insert(format!(
-            "label {key:?} of container {name} declares nothing, because it may come from the image: remove the label \
+            "label {key:?} of container {name} declares nothing, because it may come from the image; remove the label \
              from the image, or give the container another or an empty value"
         ));
     }

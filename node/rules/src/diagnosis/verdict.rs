@@ -45,7 +45,7 @@ pub struct Condition {
     pub is_stalled: bool,
     /// Number of failed steps in the latest pass of the reconcile loop. `None` before the end of the first pass.
     pub failed_steps: Option<usize>,
-    /// Number of warnings of all nodes, with the failing background tasks.
+    /// Number of warnings of all nodes, with the failing background tasks, and without the consequences.
     pub warnings: usize,
 }
 
@@ -287,7 +287,8 @@ impl Reach<'_> {
         };
 
         let cause = outage.map_or("its containers keep their leases", |outage| outage.cause());
-        Some(code.with(format!("node {} {what}: {cause}", node.name), self.cure_for(node).unwrap_or_default()))
+        let cure = self.cure_for(node).unwrap_or_else(|| format!("bring {} back", node.name));
+        Some(code.with(format!("node {} {what}: {cause}", node.name), cure))
     }
 
     /// Returns the text of [`Self::node_warning`].

@@ -54,7 +54,8 @@ codes! {
     NodeAddress = "node_address": "A node's address is not usable",
     OldDataFolder = "old_data_folder": "A data folder may be outdated",
     UnlockKey = "unlock_key": "The unlock key is missing",
-    Voters = "voters": "The voters are not as wanted",
+    VoterSilent = "voter_silent": "A voter does not answer",
+    VoterDemoted = "voter_demoted": "A demoted voter still votes",
     Encryption = "encryption": "The encryption needs attention",
     ContainerWaits = "container_waits": "A container waits for its rival",
     SplitVolume = "split_volume": "A service has writable volumes on several hosts",
@@ -102,7 +103,12 @@ impl Code {
     /// Returns the kinds from which this kind follows, if one node has both.
     fn causes(self) -> &'static [Self] {
         match self {
-            Self::StateInMemory => &[Self::DiskFull],
+            Self::VoterSilent => &[Self::NodeDown, Self::NodeSilent, Self::OldDataFolder],
+            Self::FragileMajority => &[Self::VoterSilent, Self::OldDataFolder],
+            Self::CertificateRejected => &[Self::CertificateEnds],
+            // The other nodes run, so their restart or a recovery would be the wrong cure.
+            Self::NoLeader | Self::NodeDown => &[Self::CertificateRejected],
+            Self::StateInMemory | Self::ReplicaStalled | Self::NoTable => &[Self::DiskFull],
             Self::WriteFails => &[Self::StoreStopped, Self::DiskFull, Self::NoLeader, Self::ReplicaStalled],
             _ => &[],
         }
@@ -113,9 +119,16 @@ impl Code {
         Warning { code: self, subject: String::new(), evidence: evidence.into(), cure: cure.into() }
     }
 
-    /// Returns a warning from a text that has its cure, if there is one.
-    pub fn of_text(self, text: impl Into<String>) -> Warning {
-        self.with(text, "")
+    /// Returns a warning from a text of the form `evidence; cure`, which commands also print as it is. The first
+    /// semicolon ends the evidence.
+    pub fn of_text(self, text: impl AsRef<str>) -> Warning {
+        let text = text.as_ref();
+        text.split_once("; ").map_or_else(|| self.of_error(text), |(evidence, cure)| self.with(evidence, cure))
+    }
+
+    /// Returns a warning about an error of any origin, for which the daemon knows no special cure.
+    pub fn of_error(self, evidence: impl Into<String>) -> Warning {
+        self.with(evidence, "run pontoon doctor on that host, and read the log of its pontoond")
     }
 
     /// Returns a warning from a finding of `pontoon doctor`.
@@ -134,7 +147,7 @@ pub struct Warning {
     pub subject: String,
     /// Observation, with the names of the affected objects.
     pub evidence: String,
-    /// Command or action that solves the problem. May be empty.
+    /// Command or action that solves the problem.
     pub cure: String,
 }
 
@@ -165,7 +178,7 @@ pub fn limited(warnings: Vec<Warning>) -> Vec<Problem> {
 
         if let Some(first_omitted) = kind.get(MAX_OF_KIND) {
             let count = format!("{} more warnings of the same kind", kind.len() - MAX_OF_KIND);
-            problems.push(first_omitted.code.of_text(count).into());
+            problems.push(first_omitted.code.with(count, "solve the listed ones, and the others appear").into());
         }
     }
     problems
@@ -204,8 +217,51 @@ mod tests {
         let mut warnings = vec![Code::Service.of_text("service"); MAX_OF_KIND + 5];
         warnings.push(Code::Clock.with("late", "set it"));
 
-        let texts: Vec<String> = limited(warnings).iter().map(Problem::text).collect();
-        assert_eq!(texts[MAX_OF_KIND - 1..], ["service", "5 more warnings of the same kind", "late; set it"]);
+        let texts: Vec<String> = limited(warnings).into_iter().map(|problem| problem.evidence).collect();
+        assert_eq!(texts[MAX_OF_KIND - 1..], ["service", "5 more warnings of the same kind", "late"]);
+    }
+
+    #[test]
+    fn each_code_has_a_short_title_an_evidence_and_a_cure() {
+        for code in Code::ALL {
+            let problem = Problem::from(code.of_text("a is full: b fails; free a; or move b"));
+            assert!(problem.title.len() <= 52 && !problem.title.contains([':', ';', '.']), "{}", problem.title);
+            assert_eq!([&problem.evidence, &problem.cure], ["a is full: b fails", "free a; or move b"]);
+            assert_eq!(problem.text(), "a is full: b fails; free a; or move b");
+
+            assert!(code.of_text("a is full").cure.contains("pontoon doctor"));
+        }
+    }
+
+    #[test]
+    fn one_fault_shows_as_one_warning() {
+        let days: [&[Code]; 5] = [
+            &[Code::NodeDown, Code::VoterSilent, Code::FragileMajority],
+            &[Code::NodeSilent, Code::VoterSilent, Code::FragileMajority],
+            &[Code::OldDataFolder, Code::VoterSilent, Code::FragileMajority],
+            &[Code::DiskFull, Code::StateInMemory, Code::ReplicaStalled, Code::NoTable, Code::WriteFails],
+            &[Code::CertificateEnds, Code::CertificateRejected, Code::NoLeader, Code::NodeDown, Code::WriteFails],
+        ];
+
+        for codes in days {
+            let mut problems = Vec::from_iter(codes.iter().map(|code| Problem::from(code.of_text(""))));
+            link_causes(&mut problems);
+
+            problems.retain(|problem| problem.cause.is_empty());
+            assert_eq!(Vec::from_iter(problems.iter().map(|problem| &problem.code)), [codes[0].name()]);
+        }
+    }
+
+    /// In a circle, all warnings would hide each other.
+    #[test]
+    fn no_kind_follows_from_itself() {
+        let mut causes = Code::ALL.to_vec();
+        for _ in Code::ALL {
+            causes = causes.iter().flat_map(|code| code.causes()).copied().collect();
+            causes.sort_unstable();
+            causes.dedup();
+        }
+        assert_eq!(causes, []);
     }
 
     /// Alerts depend on the codes, so the manual is the record that no code has changed.

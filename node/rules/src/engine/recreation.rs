@@ -132,7 +132,7 @@ impl Creation<'_> {
 
         warnings.push(format!(
             "network {name} has lost its discovery, because Docker has created the network again without the option \
-             {DISCOVER_OPTION}: if a proxy needs the discovery, correct the network's definition, and run {}",
+             {DISCOVER_OPTION}; if a proxy needs the discovery, correct the network's definition, and run {}",
             command(&list)
         ));
         Some(LabelPrefixes::default())
@@ -198,7 +198,7 @@ fn check_discovery_level(state: &State, network: &Network) -> Result<(), Rejecti
 fn kept_warning(network: &Network, setting: &str, cure: &ShellCommand) -> String {
     let name = &network.name;
     format!(
-        "network {name} keeps {setting}, although Docker has created the network again with another setting: \
+        "network {name} keeps {setting}, although Docker has created the network again with another setting; \
          correct the network's definition, or run {cure}"
     )
 }

@@ -89,7 +89,7 @@ impl Part {
         if address.addr().is_ipv6() && mtu < MIN_MTU_V6 {
             self.notes.push(format!(
                 "{ifname} {place} cannot have {address}: IPv6 needs an MTU of {MIN_MTU_V6} or more, but this interface \
-                 has {mtu}: raise the MTU of the underlay"
+                 has {mtu}; raise the MTU of the underlay"
             ));
             return;
         }

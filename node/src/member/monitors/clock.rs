@@ -145,7 +145,7 @@ async fn greet_member(member: &Member, address: SocketAddr) -> Option<Greeting> 
 /// Returns advice about a node that is in another cluster now.
 pub(crate) fn rejoin_advice(node: &str, cluster: ClusterId) -> String {
     format!(
-        "node {node} is in another cluster, {cluster}, after a recovery or a new start. To move this node to the other \
+        "node {node} is in another cluster, {cluster}, after a recovery or a new start; to move this node to the other \
          cluster: pontoon leave --force here, pontoon token create there, then pontoon join"
     )
 }
@@ -188,7 +188,7 @@ pub(crate) fn warning(node: &str, ahead_ms: i64) -> Option<String> {
     };
 
     Some(format!(
-        "the clock of node {node} is {:.1} s {direction} this host's clock: {effect}; containers keep their network; \
+        "the clock of node {node} is {:.1} s {direction} this host's clock: {effect} (containers keep their network); \
          correct the wrong clock, and keep both clocks correct with NTP (timedatectl set-ntp true)",
         difference.as_secs_f64()
     ))

@@ -23,7 +23,7 @@ fn of_network(network: &Network) -> impl Iterator<Item = String> {
 
     network.labels.iter().filter_map(move |(key, text)| {
         if key == ALLOW_ROUTERS && value::switch(text).is_err() {
-            return Some(format!("label {key}={text} of network {name} has no effect: use {key}=true or false"));
+            return Some(format!("label {key}={text} of network {name} has no effect; use {key}=true or false"));
         }
 
         if !place.ignores(key) {
@@ -32,7 +32,7 @@ fn of_network(network: &Network) -> impl Iterator<Item = String> {
 
         let cure = place.cure(key);
         let removal = ShellCommand::new("pontoon network set").arg(name).option("--label", format!("{key}-"));
-        Some(format!("label {key} of network {name} has no effect: {cure}; remove this label with {removal}"))
+        Some(format!("label {key} of network {name} has no effect; {cure}; remove this label with {removal}"))
     })
 }
 
@@ -44,7 +44,7 @@ fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
     ignored.map(|key| {
         let cure = KeyPlace::Node.cure(key);
         let removal = ShellCommand::new("pontoon node label").arg(&node.name).arg(format!("{key}-"));
-        format!("label {key} of node {} has no effect: {cure}; remove this label with {removal}", node.name)
+        format!("label {key} of node {} has no effect; {cure}; remove this label with {removal}", node.name)
     })
 }
 
@@ -56,7 +56,7 @@ fn of_attached_containers(state: &State) -> impl Iterator<Item = String> {
     attached.flat_map(move |(endpoint, labels)| {
         let ignored = labels.keys().filter(|key| !key.starts_with(PREFIX) && KeyPlace::Container.ignores(key));
         ignored.map(move |key| {
-            format!("label {key} of {} has no effect: {}", describe(state, endpoint), KeyPlace::Container.cure(key))
+            format!("label {key} of {} has no effect; {}", describe(state, endpoint), KeyPlace::Container.cure(key))
         })
     })
 }

@@ -67,7 +67,7 @@ fn of_network(network: &SeenNetwork) -> impl Iterator<Item = String> {
     let labels = network.labels.keys().filter(|key| !network.ours && is_meant_for_pontoon(key));
     let of_labels = labels.map(|key| {
         format!(
-            "label {key} of network {} has no effect, because the network has another driver: create the network with \
+            "label {key} of network {} has no effect, because the network has another driver; create the network with \
              the driver pontoon and the IPAM driver pontoon",
             network.name
         )
@@ -80,7 +80,7 @@ fn of_network(network: &SeenNetwork) -> impl Iterator<Item = String> {
 /// Returns a warning for each driver option that looks like a label of Pontoon. `kind`: `network` or `container`.
 fn of_options<'a>(kind: &str, name: &str, keys: impl Iterator<Item = &'a String>) -> impl Iterator<Item = String> {
     keys.filter(|key| is_meant_for_pontoon(key))
-        .map(move |key| format!("option {key} of {kind} {name} has no effect: {}", KeyPlace::Other.cure(key)))
+        .map(move |key| format!("option {key} of {kind} {name} has no effect; {}", KeyPlace::Other.cure(key)))
 }
 
 /// Returns a warning for each label of a container that never reaches the cluster.
@@ -98,7 +98,7 @@ fn of_keys(seen: &SeenEngine, container: &SeenContainer, settings: &ContainerSet
             true => cure_without_network(seen, &settings.network_mode),
             false => KeyPlace::Container.cure(key),
         };
-        Some(format!("label {key} of container {} has no effect: {cure}", container.name))
+        Some(format!("label {key} of container {} has no effect; {cure}", container.name))
     })
 }
 

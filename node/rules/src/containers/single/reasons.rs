@@ -100,7 +100,7 @@ pub fn warnings(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<String> {
         } else if Rival::of(state, endpoint).is_some_and(|own| own.is_unmanaged()) {
             warnings.insert(without_effect("a pontoond is too old; see pontoon upgrade check"));
         } else if let Some(reason) = WaitReason::of(state, endpoint, dead) {
-            warnings.insert(format!("container {}: {}", reason.evidence, reason.cures()));
+            warnings.insert(format!("container {}; {}", reason.evidence, reason.cures()));
         }
     }
     warnings

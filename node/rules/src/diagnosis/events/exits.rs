@@ -97,10 +97,10 @@ impl Exits {
             let has_ended = run.status == "exited";
 
             if !has_ended && *ends >= LOOP_ENDS && now < *at + LOOP_GAP {
-                warnings.push(format!("container {} is in a restart loop ({}): see {logs}", run.name, cause(run)));
+                warnings.push(format!("container {} is in a restart loop ({}); see {logs}", run.name, cause(run)));
             } else if has_ended && *is_failure && services.insert(service) && is_deserted(state, facts, service) {
                 warnings.push(format!(
-                    "service {service} has no running container, and {} has failed ({}): see {logs}",
+                    "service {service} has no running container, and {} has failed ({}); see {logs}",
                     run.name,
                     cause(run)
                 ));

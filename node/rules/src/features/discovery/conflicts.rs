@@ -99,7 +99,7 @@ impl<'a> Finder<'a> {
         };
         format!(
             "containers {} on node {} and {} on node {} {relation}, but have different labels, so a proxy can mix them \
-             up or drop their route{when}: give replicas equal labels, and {renamed} another name",
+             up or drop their route{when}; give replicas equal labels, and {renamed} another name",
             first.container.name,
             node_name(first.node),
             second.container.name,

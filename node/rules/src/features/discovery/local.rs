@@ -148,7 +148,7 @@ fn unseen_warning(container: &Description, owner: &Description, network: &Networ
     };
 
     format!(
-        "container {} has labels for the discovery of network {}, but no other host sees them, because {reason}: {cure}",
+        "container {} has labels for the discovery of network {}, but no other host sees them, because {reason}; {cure}",
         container.listed.name, network.name
     )
 }

@@ -151,13 +151,13 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
         {
             let set_off = ShellCommand::new("pontoon policy mode").arg(name).arg("off");
             found.insert(format!(
-                "label {label}={text} of network {name} counts as enforce: run {set_off}, audit or enforce"
+                "label {label}={text} of network {name} counts as enforce; run {set_off}, audit or enforce"
             ));
         }
 
         if let Some(nodes) = older_nodes(state) {
             found.insert(format!(
-                "the policy of network {name} is incomplete while a node ignores policies: upgrade pontoond on {nodes}"
+                "the policy of network {name} is incomplete while a node ignores policies; upgrade pontoond on {nodes}"
             ));
         }
     }
@@ -177,7 +177,7 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
         if let Some(network) = networks.iter().find(|network| is_wanted(network)) {
             let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
             found.insert(format!(
-                "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect: run {enforce}, \
+                "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect; run {enforce}, \
                  or give the network the label {label}=enforce",
                 network.name
             ));
@@ -191,6 +191,6 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
 pub fn audited(state: &State) -> impl Iterator<Item = String> {
     state.networks.values().filter(|network| network.policy() == PolicyMode::Audit).map(|network| {
         let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
-        format!("network {0} is only audited, so all connections pass: end with {enforce}", network.name)
+        format!("network {0} is only audited, so all connections pass; end with {enforce}", network.name)
     })
 }

@@ -92,13 +92,13 @@ impl Overflows {
             FullTable::Tracking => {
                 let raise = ShellCommand::new("sysctl -w").value(format!("net.netfilter.nf_conntrack_max={}", limit * 2));
                 format!(
-                    "connection tracking of {place} was full within the last hour, and has lost {count} flows: look for a \
+                    "connection tracking of {place} was full within the last hour, and has lost {count} flows; look for a \
                      flood, or run {raise} on the host"
                 )
             }
             FullTable::UdpFlows => format!(
                 "{place} had more than {MAX_UDP_FLOWS} UDP flows within the last hour, so {count} datagrams may lack their \
-                 answers: look for a flood, or start more backends"
+                 answers; look for a flood, or start more backends"
             ),
         })
     }

@@ -16,6 +16,9 @@ use crate::containers::labels::keys::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERV
 use crate::containers::labels::lists;
 use crate::containers::workloads::{describe, on_all_networks};
 
+/// Cure for a service or a port without a ready backend.
+pub(super) const BACKENDS_CURE: &str = "make a backend ready; pontoon service inspect shows the state of each one";
+
 /// Returns the networks that may carry a container's ports, the best one first. On a network outside the container's
 /// project, a second project can take the port over, as in a blue-green deployment.
 pub(super) fn port_networks<'a>(state: &'a State, endpoint: &'a Endpoint, labels: &Labels) -> Vec<&'a Network> {
@@ -88,7 +91,8 @@ pub(crate) fn port_refusal(state: &State, published: &PublishedPort, backends: &
     }
 
     Some(format!(
-        "refuses connections to port {} until a backend of that port's project is ready; {}: {}",
+        "refuses connections to port {} until a backend of that port's project is ready, and the best one is \
+         {}: {}; {BACKENDS_CURE}",
         published.port,
         describe(state, best.endpoint),
         best.reason()
@@ -110,7 +114,7 @@ pub(super) fn mixture(state: &State, service: &VirtualService, backends: &[Backe
         .option("--select", &service.selector);
 
     Some(format!(
-        "mixes the Compose projects {}: give each project its own value of {SERVICE_LABEL}, or keep the mixture with \
+        "mixes the Compose projects {}; give each project its own value of {SERVICE_LABEL}, or keep the mixture with \
          {confirm}",
         names.join(", ")
     ))

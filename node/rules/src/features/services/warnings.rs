@@ -13,7 +13,7 @@ use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::labels::declarations;
-use super::projects::{mixture, port_refusal};
+use super::projects::{BACKENDS_CURE, mixture, port_refusal};
 use super::table::MAX_BACKENDS;
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::declarations::Warning;
@@ -57,7 +57,7 @@ fn backend_problems(state: &State, candidates: &Candidates<'_>, service: &Virtua
     let best = backends.iter().min_by_key(|backend| backend.state);
     if let Some(best) = best.filter(|best| !best.is_ready()) {
         texts.push(format!(
-            "refuses connections until one of its backends is ready; {}: {}",
+            "refuses connections until one of its backends is ready, and the best one is {}: {}; {BACKENDS_CURE}",
             describe(state, best.endpoint),
             best.reason()
         ));
@@ -69,7 +69,7 @@ fn backend_problems(state: &State, candidates: &Candidates<'_>, service: &Virtua
         ));
     }
     if backends.iter().filter(|backend| backend.is_ready()).count() > MAX_BACKENDS {
-        texts.push(format!("uses only its first {MAX_BACKENDS} backends: split the service"));
+        texts.push(format!("uses only its first {MAX_BACKENDS} backends; split the service"));
     }
 
     texts.extend(service.published.iter().filter_map(|published| port_refusal(state, published, &backends)));
@@ -78,7 +78,7 @@ fn backend_problems(state: &State, candidates: &Candidates<'_>, service: &Virtua
     if let Some(other) = hidden(candidates, &service.name, selector) {
         let other = describe(state, other.endpoint);
         texts.push(format!(
-            "hides the name of {other}, which {selector} does not select: rename one of the two, or make the container \
+            "hides the name of {other}, which {selector} does not select; rename one of the two, or make the container \
              match"
         ));
     }
@@ -99,7 +99,7 @@ fn port_problems(state: &State, service: &VirtualService, published: &PublishedP
         texts.push(format!("publishes port {port} nowhere: {nodes} matches no node; see pontoon node ls"));
     } else if count > max_hosts {
         texts.push(format!(
-            "publishes port {port} on the first {max_hosts} of {count} nodes only: use pontoon publish add --nodes"
+            "publishes port {port} on the first {max_hosts} of {count} nodes only; use pontoon publish add --nodes"
         ));
     }
 
@@ -107,7 +107,7 @@ fn port_problems(state: &State, service: &VirtualService, published: &PublishedP
         let is_on_every_host = address.is_unspecified() || address.is_loopback();
         if !is_on_every_host && !published.selected(state).any(|node| may_have(node, *address)) {
             texts.push(format!(
-                "publishes port {port} at {address}, which is in no subnet that its hosts have reported: if no host has \
+                "publishes port {port} at {address}, which is in no subnet that its hosts have reported; if no host has \
                  this address, use one from ip address"
             ));
         }

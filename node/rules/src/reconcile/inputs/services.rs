@@ -27,7 +27,7 @@ use crate::features::services::{PortTarget, Translations, behind_port};
 use crate::reconcile::diff::Step;
 
 const AWAITS_ENGINE_NOTE: &str = "published ports and routed clients wait for Docker, because the firewall of this host \
-                                  may be incomplete before Docker's start: start Docker, or set docker = \"off\" in \
+                                  may be incomplete before Docker's start; start Docker, or set docker = \"off\" in \
                                   pontoon.toml and restart pontoond";
 
 /// Everything that the objects of the services depend on. Empty on a node without services.

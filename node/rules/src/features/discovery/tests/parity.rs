@@ -117,7 +117,7 @@ fn a_host_behind_nat_has_an_address_only_while_it_is_exposed() {
 
     host.state.nodes.values_mut().for_each(|node| node.behind_nat = true);
     assert_eq!(host.names("/containers/json"), ["proxy"]);
-    assert!(host.warnings()[0].contains("behind NAT: run pontoon expose net2 --allow-in"), "{:?}", host.warnings());
+    assert!(host.warnings()[0].contains("behind NAT; run pontoon expose net2 --allow-in"), "{:?}", host.warnings());
 
     let endpoint = host.endpoint(&ListedContainer::default(), PROXY, REMOTE);
     let link = HostLink {
