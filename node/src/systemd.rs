@@ -39,6 +39,8 @@ pub(crate) async fn extend_slow_start() {
 /// queries, so that a blocked runtime ends the feeding.
 pub(crate) async fn feed_watchdog(daemon: Arc<Daemon>) {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
+    let task = daemon.tasks.task("watchdog");
+    task.begin();
 
     loop {
         // Takes the locks that a DNS answer needs. None of these locks waits for the disk or for a majority.

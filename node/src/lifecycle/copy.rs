@@ -48,6 +48,9 @@ pub(super) async fn check(store: &Store, node: NodeId) -> Result<(), DaemonError
 
 /// Ends the membership of a copy as soon as the original answers. Runs until the daemon stops.
 pub(crate) async fn watch(daemon: Arc<Daemon>) {
+    let task = daemon.tasks.task("copy");
+    task.begin();
+
     let watching = async {
         loop {
             sleep_until(Cadence::default().after(CHECK_INTERVAL)).await;

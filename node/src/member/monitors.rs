@@ -22,7 +22,6 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pontoon_proto::v1::NamespaceTrace;
-use pontoon_rules::cluster::path_table::PathTable;
 use tokio::sync::oneshot::Sender;
 use tokio::time::Instant;
 
@@ -38,7 +37,7 @@ pub(crate) struct Monitors {
     pub(crate) losses: losses::KnownLosses,
     macs: hosts::KnownMacs,
     /// Results of all probes. A reader gets a snapshot, and so holds no lock.
-    paths: Mutex<Arc<PathTable>>,
+    paths: Mutex<paths::Measurements>,
     /// End of the latest round of VXLAN probes. The lock lets concurrent requests share a round.
     probe_round: tokio::sync::Mutex<Option<Instant>>,
     /// Chosen paths of the tunnels. The reconcile loop shares the value.

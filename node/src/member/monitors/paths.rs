@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use pontoon_rules::cluster::hosts::{Doubts, Outages};
 use pontoon_rules::cluster::path_table::{PathTable, Probes};
 use pontoon_rules::diagnosis::paths::{shares_network, turn};
 use pontoon_store::model::id::NodeId;
@@ -25,21 +26,28 @@ const CHECK_PAUSE: Duration = Duration::from_millis(250);
 /// Size that asks for the smallest possible probe or echo request.
 pub(super) const SMALLEST_PROBE: u32 = 0;
 
+/// The table, and the part of it that services, names and discovery have heard of.
+#[derive(Debug, Default)]
+pub(super) struct Measurements {
+    table: Arc<PathTable>,
+    announced: (Outages, Doubts),
+}
+
 impl Member {
     /// Returns the latest results of all probes.
     pub(crate) fn paths(&self) -> Arc<PathTable> {
-        self.monitors.paths.lock().clone()
+        self.monitors.paths.lock().table.clone()
     }
 }
 
 /// Changes the table, and passes news about the other hosts on to services, names and discovery.
 pub(super) fn record<R>(member: &Member, change: impl FnOnce(&mut PathTable) -> R) -> R {
-    let news = |table: &PathTable| (table.outages(), table.doubts());
-    let mut table = member.monitors.paths.lock();
+    let mut paths = member.monitors.paths.lock();
+    let result = change(Arc::make_mut(&mut paths.table));
 
-    let before = news(&table);
-    let result = change(Arc::make_mut(&mut table));
-    if news(&table) != before {
+    let news = (paths.table.outages(), paths.table.doubts());
+    if news != paths.announced {
+        paths.announced = news;
         member.local_endpoints.services.announce_reach();
     }
     result
