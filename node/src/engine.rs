@@ -22,7 +22,7 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
 use pontoon_rules::dataplane::observed::HostFacts;
-pub(crate) use quorum::{CLUSTER_TIMEOUT, QuorumMonitor};
+pub(crate) use quorum::QuorumMonitor;
 
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
 /// on a busy host within a few seconds.

@@ -189,7 +189,7 @@ impl fmt::Display for EngineStep {
 
 /// Returns the command that reports the removal of a network from a node's engine.
 pub fn gone(network: NetworkId, node: NodeId) -> Command {
-    Command::ReportEngineNetwork(EngineNetwork { network, node, id: String::new(), containers: Vec::new() })
+    Command::ReportEngineNetwork(EngineNetwork::removed(network, node))
 }
 
 /// Plans the steps of node `me` from the networks and containers of its engine.

@@ -29,10 +29,11 @@ use super::ipam::{both_drivers, network_of_option, wait_named};
 use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
-use crate::engine::{CLUSTER_TIMEOUT, NetworkRequest};
+use crate::engine::NetworkRequest;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::containers::removal::{self, silent_holders};
+use crate::member::leader::CLUSTER_TIMEOUT;
 use crate::member::read::ReadExtent;
 
 /// Maximum time for this node to report the containers that Compose has removed before their network.

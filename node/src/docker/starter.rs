@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use pontoon_rules::containers::table::Request;
 use pontoon_rules::containers::table::restartable;
 use pontoon_rules::engine::name_decides;
 use pontoon_store::model::id::NetworkId;
@@ -47,7 +48,7 @@ const FEW: RangeInclusive<usize> = 2..=3;
 /// Names of containers, by id.
 type Candidates = BTreeMap<String, String>;
 
-/// Returns the name of a new container with a chosen address; `None` if unknown, and empty for one of several.
+/// Returns the name of a new container with a chosen address; `None` if unknown. See [`Request::name`].
 pub(super) async fn with_chosen_address(
     daemon: &Daemon,
     member: &Member,
@@ -59,7 +60,7 @@ pub(super) async fn with_chosen_address(
     }
 
     let fresh = fresh_on(daemon, member, network);
-    if fresh.len() > 1 { Some(String::new()) } else { only_name(fresh) }
+    if fresh.len() > 1 { Some(Request::ONE_OF_SEVERAL.to_owned()) } else { only_name(fresh) }
 }
 
 /// Returns the name of the container that asks for any address; `None` if unknown, or if the name would change nothing.

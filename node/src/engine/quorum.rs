@@ -9,9 +9,8 @@ use tokio::time::sleep;
 
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
+use crate::member::leader::CLUSTER_TIMEOUT;
 
-/// Maximum time to wait for the cluster: an election takes up to a second, and a user of the engine is waiting.
-pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum time to wait for the cluster after a refusal. Enough to find the missing voters for the error.
 const SHORT_TIMEOUT: Duration = Duration::from_millis(300);
 /// Pause between two attempts to reach the leader.

@@ -280,8 +280,7 @@ impl<'a> HostTable<'a> {
 
     /// Records that the engine no longer has a network.
     pub(crate) async fn forget_copy(self, network: NetworkId) -> Result<(), DaemonError> {
-        // An empty id stands for a missing network.
-        let gone = EngineNetwork { network, node: self.member.node, id: String::new(), containers: Vec::new() };
+        let gone = EngineNetwork::removed(network, self.member.node);
         self.record_copy(gone, BTreeSet::new()).await
     }
 

@@ -15,6 +15,9 @@ use crate::error::{DaemonError, UNKNOWN_OUTCOME_HINT};
 use crate::member::cluster_view;
 use crate::periodic::changed;
 
+/// Maximum time to wait for the cluster: an election takes up to a second, and a user of the engine is waiting.
+pub(crate) const CLUSTER_TIMEOUT: Duration = Duration::from_millis(2500);
+
 /// Maximum time for the leader's answer. An election takes less, so the election is no failure, as for a write.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(3);
 /// Maximum time for the leader's answer if this node has not heard the cluster for seconds.

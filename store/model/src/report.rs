@@ -275,7 +275,7 @@ impl Changing<'_> {
             self.set_host_listing(listing);
         }
         match &report.copy {
-            Some(copy) if copy.id.is_empty() => self.delete(ObjectKey::EngineNetwork(report.network, report.node)),
+            Some(copy) if copy.is_removed() => self.delete(ObjectKey::EngineNetwork(report.network, report.node)),
             Some(copy) => self.put(copy.clone()),
             None => {}
         }

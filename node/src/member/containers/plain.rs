@@ -2,7 +2,6 @@
 //! blocks, or the table was lost. A start then needs a majority. A stop needs none, because the collector repeats it.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use pontoon_rules::containers::table::{Answer, Event, Request, Start};
 use pontoon_rules::engine::{kept_address, waits_for_name};
@@ -15,9 +14,7 @@ use tokio::time::Instant;
 use crate::error::{DaemonError, unless_over};
 use crate::member::Member;
 use crate::member::endpoints::ending;
-
-/// Maximum time for which a stop waits for the log. A user of the engine is waiting.
-const STOP_TIMEOUT: Duration = Duration::from_millis(2500);
+use crate::member::leader::CLUSTER_TIMEOUT;
 
 /// The writes for one event on a network.
 pub(super) struct PlainWrites<'a> {
@@ -146,7 +143,8 @@ impl PlainWrites<'_> {
             return ending::end_later(member, &[(id, epoch)]).await;
         }
 
-        match ending::end_until(Instant::now() + STOP_TIMEOUT, member, &[(id, epoch)], Some(&Origin::engine())).await {
+        match ending::end_until(Instant::now() + CLUSTER_TIMEOUT, member, &[(id, epoch)], Some(&Origin::engine())).await
+        {
             Err(error) if error.is_unanswered() => Ok(()),
             result => result,
         }

@@ -29,6 +29,16 @@ impl EngineNetwork {
     /// Maximum number of reported containers of one engine on a network. A Linux bridge has 1024 ports (`BR_PORT_BITS`
     /// of net/bridge/br_private.h), and the same number of containers may be stopped.
     pub const MAX_CONTAINERS: usize = 2048;
+
+    /// Returns the report that a node's engine no longer has a network. The log encodes that as an empty id.
+    pub fn removed(network: NetworkId, node: NodeId) -> Self {
+        Self { network, node, id: String::new(), containers: Vec::new() }
+    }
+
+    /// Returns whether the value reports a [removal](Self::removed).
+    pub fn is_removed(&self) -> bool {
+        self.id.is_empty()
+    }
 }
 
 impl Endpoint {
@@ -146,8 +156,7 @@ impl Action for EngineNetwork {
         let network = change.network(self.network)?;
         let node = change.node(self.node)?.id;
 
-        // An empty id means that the engine no longer has the network.
-        if self.id.is_empty() {
+        if self.is_removed() {
             change.drop_engine_networks(|other| other.network == self.network && other.node == node);
             return Ok(Outcome::Done);
         }

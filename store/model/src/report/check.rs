@@ -51,7 +51,7 @@ impl State {
         let trial = Changing::trial(self);
         let network = trial.network(copy.network)?;
 
-        if copy.id.is_empty() { Ok(()) } else { copy.check(&trial, network) }
+        if copy.is_removed() { Ok(()) } else { copy.check(&trial, network) }
     }
 
     /// Checks that only endpoints of the same report have the MAC of an endpoint.

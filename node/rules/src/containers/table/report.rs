@@ -123,7 +123,7 @@ impl Holding {
         }
 
         if let Some(copy) = changes.copy {
-            self.copy = Some(Arc::new(copy)).filter(|copy| !copy.id.is_empty());
+            self.copy = Some(Arc::new(copy)).filter(|copy| !copy.is_removed());
         }
         if let Some(listing) = changes.host_listing {
             self.host_listing = Some(Arc::new(listing)).filter(|listing| !listing.containers.is_empty());
@@ -144,7 +144,7 @@ impl Holding {
     fn changed_copy(&self, old: Option<&EngineNetwork>) -> Option<EngineNetwork> {
         match self.copy.as_deref() {
             Some(copy) => (Some(copy) != old).then(|| copy.clone()),
-            None => old.map(|old| EngineNetwork { id: String::new(), containers: Vec::new(), ..*old }),
+            None => old.map(|old| EngineNetwork::removed(old.network, old.node)),
         }
     }
 }

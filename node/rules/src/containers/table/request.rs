@@ -18,11 +18,17 @@ pub struct Request {
     pub family: Family,
     /// Address that the user has chosen.
     pub address: Option<IpAddr>,
-    /// Name of the container; `None` unless certain. Empty: one of several new containers.
+    /// Name of the container; `None` if unknown. May be [`Request::ONE_OF_SEVERAL`].
     pub name: Option<String>,
     /// True if the log has no further address. The container may then get an address that was released a moment ago, or
     /// that of a stopped container.
     pub is_last_resort: bool,
+}
+
+impl Request {
+    /// Stands for the name of one of several new containers. No container has this name, so the request comes from no
+    /// known container.
+    pub const ONE_OF_SEVERAL: &str = "";
 }
 
 /// An address that the engine has got for a container.

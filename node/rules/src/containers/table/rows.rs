@@ -326,7 +326,7 @@ impl Step<'_> {
             }
         }
 
-        self.holding.copy = Some(Arc::new(copy)).filter(|copy| !copy.id.is_empty());
+        self.holding.copy = Some(Arc::new(copy)).filter(|copy| !copy.is_removed());
         Ok(())
     }
 
