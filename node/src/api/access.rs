@@ -96,7 +96,7 @@ where
         let mut inner = mem::replace(&mut self.inner, next);
 
         let daemon = self.daemon.clone();
-        let caller = Caller::of(&request);
+        let caller = ApiUser::of(&request);
         let path = request.uri().path().to_owned();
         let answered = async move {
             match caller.check(&daemon, &path).await {
@@ -118,14 +118,14 @@ pub(crate) fn origin<T>(request: &tonic::Request<T>) -> Option<Origin> {
 }
 
 /// Origin of a call.
-enum Caller {
+enum ApiUser {
     /// Local user on the admin socket.
     Host(Option<Uid>),
     /// Remote caller with this address and public key.
     Remote(IpAddr, PublicKey),
 }
 
-impl Caller {
+impl ApiUser {
     fn of<B>(request: &http::Request<B>) -> Self {
         match request.extensions().get::<PresentedChain>() {
             Some(chain) => Self::Remote(chain.address.ip().to_canonical(), chain.key),

@@ -14,7 +14,7 @@ pub use self::log::{Dropped, Headers, TraceLog, TraceMessage};
 pub(crate) use self::loss::checksum_offload_off;
 pub use self::loss::{Located, Loss, Traces, locate};
 pub use self::plan::TracePlan;
-pub(crate) use self::plan::{Stage, Station};
+pub(crate) use self::plan::{Stage, Waypoint};
 pub use self::script::TraceScript;
 
 /// Number of source ports that belong to a tag.

@@ -35,7 +35,9 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_proto::v1::{self, Level, StepKind};
 
-pub use self::call::{Call, Callee, Caller};
+#[doc(hidden)]
+pub use self::call::CallSource as Caller;
+pub use self::call::{Call, CallSource, Callee};
 pub use self::ends::{ClusterFacts, find_pairs};
 pub use self::names::RESOLVER;
 use self::probes::Probing;
@@ -43,7 +45,7 @@ pub use self::question::Question;
 use self::step::until_failure;
 pub use self::step::{FollowUp, Missing, WalkStep};
 use crate::cluster::hosts::Outage;
-use crate::diagnosis::trace::{Stage, Station, TracePlan};
+use crate::diagnosis::trace::{Stage, TracePlan, Waypoint};
 
 /// Maximum number of pairs that one question tests.
 pub const MAX_PAIRS: usize = 16;
@@ -60,8 +62,8 @@ pub struct End {
 }
 
 impl End {
-    fn station(&self) -> Station {
-        Station::of(&self.endpoint, &self.node)
+    fn waypoint(&self) -> Waypoint {
+        Waypoint::of(&self.endpoint, &self.node)
     }
 
     /// Returns the question for the node of this end, without probes and without a name to resolve.
@@ -198,17 +200,17 @@ impl ContainerPair {
         // WireGuard hides the tag of a probe, so only plain VXLAN shows the probes on the hosts.
         let mut stages = Vec::new();
         if self.crosses_hosts() && !self.is_encrypted() {
-            stages.push(Stage::wrapped(client.station().its_host()));
-            stages.push(Stage::wrapped(server.station().its_host()));
+            stages.push(Stage::wrapped(client.waypoint().its_host()));
+            stages.push(Stage::wrapped(server.waypoint().its_host()));
         }
-        stages.push(Stage::plain([server.station()]));
+        stages.push(Stage::plain([server.waypoint()]));
 
         // The step of the policy is a warning if an audit lets the connection pass without a rule.
         let excused = self.policy.message.level() == Level::Warning;
         let is_container = !server.endpoint.is_host();
         let probe = v1::ProbeQuestion { excused, ..probes::to(self.called, question.port, is_container) };
 
-        Probing { client: client.station(), probe, stages, server: server.to_string() }
+        Probing { client: client.waypoint(), probe, stages, server: server.to_string() }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_rules::diagnosis::advertised::is_private;
-use pontoon_rules::diagnosis::why::{Caller, NoAnswer, WalkStep};
+use pontoon_rules::diagnosis::why::{CallSource, NoAnswer, WalkStep};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -22,7 +22,7 @@ impl Investigation {
         let mut callee = self.with_facts(|facts| facts.callee(&self.question, &caller, resolution.as_ref(), absent))?;
 
         // A host can have addresses that the state does not know.
-        let is_outside = matches!(caller, Caller::Outside);
+        let is_outside = matches!(caller, CallSource::Outside);
         if is_outside && callee.owner.is_none() {
             let request = v1::InquireRequest { address: callee.address.to_string(), ..Default::default() };
             let answers = self.ask_all(None, request).await;
@@ -54,17 +54,17 @@ impl Investigation {
     }
 
     /// Looks the called name up as the caller does. For the outside, this host's resolver stands in.
-    async fn resolve(&self, caller: &Caller) -> Option<v1::Resolution> {
+    async fn resolve(&self, caller: &CallSource) -> Option<v1::Resolution> {
         let name = self.question.called_name()?;
 
         match caller {
-            Caller::Container(client) => {
+            CallSource::Container(client) => {
                 let facts = self.ask_end(client.endpoint.node, client.resolving(name)).await.ok()?;
                 facts.resolution
             }
             // The state has the address of a node.
-            Caller::Outside if self.with_facts(|facts| facts.called_node(&self.question).is_some()) => None,
-            Caller::Outside => {
+            CallSource::Outside if self.with_facts(|facts| facts.called_node(&self.question).is_some()) => None,
+            CallSource::Outside => {
                 let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((name, 0))).await else { return None };
                 let mut found = Vec::from_iter(found);
                 found.sort();

@@ -97,7 +97,7 @@ pub(crate) async fn public_endpoints(
 #[derive(Debug)]
 pub(crate) struct PathChooser {
     member: Arc<Member>,
-    slot: StoreSlot,
+    store_slot: StoreSlot,
     names: KernelNames,
     started: Instant,
     /// Mesh of the latest round.
@@ -110,10 +110,10 @@ pub(crate) struct PathChooser {
 }
 
 impl PathChooser {
-    pub(crate) fn new(member: Arc<Member>, slot: StoreSlot, names: KernelNames) -> Self {
+    pub(crate) fn new(member: Arc<Member>, store_slot: StoreSlot, names: KernelNames) -> Self {
         Self {
             member,
-            slot,
+            store_slot,
             names,
             started: Instant::now(),
             mesh: None,
@@ -177,8 +177,9 @@ impl PathChooser {
         let dead = self.member.paths().dead_hosts();
         let reflectors = relay::reflectors(&self.member.replica(), &dead);
         let request = v1::InquireRequest { public_endpoints: true, ..v1::InquireRequest::default() };
-        let calls =
-            Vec::from_iter(reflectors.into_iter().map(|node| self.slot.inquire(node, request.clone(), ANSWER_TIMEOUT)));
+        let calls = Vec::from_iter(
+            reflectors.into_iter().map(|node| self.store_slot.inquire(node, request.clone(), ANSWER_TIMEOUT)),
+        );
 
         for seen in join_all(calls).await.into_iter().flatten().flat_map(|answer| answer.public_endpoints) {
             let slot = if seen.second { Slot::Second } else { Slot::First };
@@ -203,7 +204,7 @@ impl PathChooser {
 
         let old_relayed = record(&self.member, |table| mem::replace(&mut table.relays, relayed.clone()));
         if old_relayed != relayed {
-            self.slot.set_relayed(relayed.into_keys().collect());
+            self.store_slot.set_relayed(relayed.into_keys().collect());
             // Services and names avoid a node until its tunnel has answered.
             tunnels::test(&self.member, &self.names).await?;
         }

@@ -6,7 +6,7 @@ use pontoon_model::id::NodeId;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 
-use super::{Hook, Stage, Station, TracePlan};
+use super::{Hook, Stage, TracePlan, Waypoint};
 use crate::containers::labels::keys::GUEST_BRIDGES_LABEL;
 use crate::dataplane::egress::enable_forwarding;
 
@@ -58,8 +58,8 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
     }
 }
 
-fn trace_of<'a>(traces: &'a Traces, station: &Station) -> Option<&'a NamespaceTrace> {
-    traces.get(&station.node)?.iter().find(|trace| trace.endpoint == station.endpoint())
+fn trace_of<'a>(traces: &'a Traces, waypoint: &Waypoint) -> Option<&'a NamespaceTrace> {
+    traces.get(&waypoint.node)?.iter().find(|trace| trace.endpoint == waypoint.endpoint())
 }
 
 /// Returns the word for the packets in one direction. In a tunnel, both hosts send probes.
@@ -70,49 +70,51 @@ fn noun(plan: &TracePlan, is_reply: bool) -> &'static str {
 /// Returns the rule with the most drops. A host counts also if only its containers are on the leg.
 fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
     let is_on_leg = |drop: &&RuleDrop| !plan.is_of_tunnel() || leg.iter().any(|stage| stage.is_reply == drop.reply);
-    let stations: Vec<Station> = plan.stations().flat_map(|station| [station.clone(), station.its_host()]).collect();
-    let drops = stations.iter().flat_map(|station| {
-        let drops = trace_of(traces, station).into_iter().flat_map(|trace| &trace.drops);
-        drops.filter(is_on_leg).map(move |drop| (station, drop))
+    let waypoints: Vec<Waypoint> =
+        plan.waypoints().flat_map(|waypoint| [waypoint.clone(), waypoint.its_host()]).collect();
+    let drops = waypoints.iter().flat_map(|waypoint| {
+        let drops = trace_of(traces, waypoint).into_iter().flat_map(|trace| &trace.drops);
+        drops.filter(is_on_leg).map(move |drop| (waypoint, drop))
     });
     // A certain drop outranks a guess. On a tie, a request outranks an answer.
-    let (station, drop) = drops.max_by_key(|(_, drop)| (!drop.guessed, drop.packets, !drop.reply))?;
+    let (waypoint, drop) = drops.max_by_key(|(_, drop)| (!drop.guessed, drop.packets, !drop.reply))?;
 
     let RuleDrop { chain, rule, .. } = drop;
     let packets = noun(plan, drop.reply);
     let evidence = if drop.guessed {
-        format!("{packets} end in {}, probably in chain {chain}", station.name)
+        format!("{packets} end in {}, probably in chain {chain}", waypoint.name)
     } else {
-        format!("chain {chain} of {} drops {packets} ({rule})", station.name)
+        format!("chain {chain} of {} drops {packets} ({rule})", waypoint.name)
     };
-    if station.container.is_none()
+    if waypoint.container.is_none()
         && let Some(bridge) = protected_bridge(drop)
     {
-        return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, station)?.translator));
+        return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, waypoint)?.translator));
     }
 
-    let cure = match station.container {
+    let cure = match waypoint.container {
         _ if drop.own && (rule.contains("fib saddr") || chain.ends_with(" side_paths")) => {
             format!(
                 "let {} route the sender's address through the interface on which its packets arrive",
-                station.node_name
+                waypoint.node_name
             )
         }
         _ if drop.own && rule.contains("@inside") => {
             let label = format!("{GUEST_BRIDGES_LABEL}=BRIDGE");
-            let open = ShellCommand::new("pontoon node label").arg(&station.node_name).arg(label);
+            let open = ShellCommand::new("pontoon node label").arg(&waypoint.node_name).arg(label);
             format!("Pontoon keeps the guests of a bridge from the cluster; if they are nodes, run {open}")
         }
         _ if drop.own && rule.contains("@opened4") => {
-            format!("{} forwards no IPv4 packets: run sysctl -w net.ipv4.ip_forward=1 there", station.node_name)
+            format!("{} forwards no IPv4 packets: run sysctl -w net.ipv4.ip_forward=1 there", waypoint.node_name)
         }
-        _ if drop.own => format!("this rule is Pontoon's: pontoon status on {} shows its view", station.node_name),
+        _ if drop.own => format!("this rule is Pontoon's: pontoon status on {} shows its view", waypoint.node_name),
         Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
         None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
     };
 
     let has_opening = !drop.opening.is_empty();
-    let command = has_opening.then(|| CureCommand { node_name: station.node_name.clone(), line: drop.opening.clone() });
+    let command =
+        has_opening.then(|| CureCommand { node_name: waypoint.node_name.clone(), line: drop.opening.clone() });
     Some(Loss { evidence, cure, command })
 }
 
@@ -170,10 +172,10 @@ struct Point<'a> {
     seen: Option<Seen<'a>>,
 }
 
-/// Probes on one side of a hook, in one station.
+/// Probes on one side of a hook, in one waypoint.
 #[derive(Debug, Clone, Copy)]
 struct Seen<'a> {
-    station: &'a Station,
+    waypoint: &'a Waypoint,
     hook: Hook,
     /// True behind the hook's chains, and false before them.
     has_passed: bool,
@@ -185,8 +187,8 @@ struct Seen<'a> {
 /// Returns both sides of each hook that the probes have taken in a stage. `None`: the stage has no trace.
 fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
     let mut by_hook = BTreeMap::<Hook, Vec<Seen<'_>>>::new();
-    for station in &stage.stations {
-        let trace = trace_of(traces, station)?;
+    for waypoint in &stage.waypoints {
+        let trace = trace_of(traces, waypoint)?;
         let translator = if stage.is_reply { "" } else { &trace.translator };
 
         let is_of_stage =
@@ -195,7 +197,7 @@ fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
             let Some(hook) = Hook::named(&sighting.hook) else { continue };
             // A packet takes only one of these three hooks.
             let rank = if matches!(hook, Hook::Forward | Hook::Output) { Hook::Input } else { hook };
-            by_hook.entry(rank).or_default().push(Seen { station, hook, has_passed: false, sighting, translator });
+            by_hook.entry(rank).or_default().push(Seen { waypoint, hook, has_passed: false, sighting, translator });
         }
     }
 
@@ -214,7 +216,7 @@ fn points<'a>(traces: &'a Traces, stage: &'a Stage) -> Option<Vec<Point<'a>>> {
     if !last.is_some_and(|seen| matches!(seen.hook, Hook::Input | Hook::Postrouting)) {
         points.push(Point { stage, packets: 0, seen: None });
     }
-    (!stage.stations.is_empty()).then_some(points)
+    (!stage.waypoints.is_empty()).then_some(points)
 }
 
 /// Returns the place behind which the most probes are missing.
@@ -244,19 +246,19 @@ fn by_counts(plan: &TracePlan, traces: &Traces, points: &[Point<'_>]) -> Option<
     let Explanation { fate, guess } = gap.explain();
     let evidence = format!("{some}{} {fate}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator));
 
-    let Seen { station, hook, has_passed, sighting, .. } = gap.seen;
-    if hook == Hook::Prerouting && has_passed && sighting.forwarding_off && station.container.is_none() {
+    let Seen { waypoint, hook, has_passed, sighting, .. } = gap.seen;
+    if hook == Hook::Prerouting && has_passed && sighting.forwarding_off && waypoint.container.is_none() {
         return Some(Loss {
             evidence: format!("{evidence}: forwarding is off on {}", sighting.incoming),
             cure: "switch forwarding on, also in the settings of the program that manages the interface".to_owned(),
             command: Some(CureCommand {
-                node_name: station.node_name.clone(),
+                node_name: waypoint.node_name.clone(),
                 line: enable_forwarding(&sighting.incoming).to_string(),
             }),
         });
     }
 
-    let has_bad_checksums = trace_of(traces, station).is_some_and(|trace| trace.bad_checksums > 0);
+    let has_bad_checksums = trace_of(traces, waypoint).is_some_and(|trace| trace.bad_checksums > 0);
     if hook == Hook::Input && last.stage.is_wrapped && has_bad_checksums {
         return Some(damage(&evidence, last, points));
     }
@@ -274,8 +276,8 @@ fn damage(evidence: &str, last: &Point<'_>, points: &[Point<'_>]) -> Loss {
     let same_way = points.iter().filter(|point| point.stage.is_wrapped && point.stage.is_reply == last.stage.is_reply);
     let sender = same_way.filter_map(|point| point.seen).find(|seen| seen.hook == Hook::Postrouting);
 
-    let command = sender.map(|Seen { station, sighting, .. }| CureCommand {
-        node_name: station.node_name.clone(),
+    let command = sender.map(|Seen { waypoint, sighting, .. }| CureCommand {
+        node_name: waypoint.node_name.clone(),
         line: checksum_offload_off(&sighting.interface).to_string(),
     });
     Loss {
@@ -312,8 +314,8 @@ impl Gap<'_> {
     }
 
     fn explain(&self) -> Explanation {
-        let Seen { station, hook, has_passed, sighting, .. } = self.seen;
-        let here = &station.name;
+        let Seen { waypoint, hook, has_passed, sighting, .. } = self.seen;
+        let here = &waypoint.name;
         let says = |fate: String, guess: &str| Explanation { fate, guess: guess.to_owned() };
 
         match hook {
@@ -346,14 +348,14 @@ impl Gap<'_> {
 
     /// Explains probes that have left a namespace, and have not arrived anywhere.
     fn after_leaving(&self) -> Explanation {
-        let Seen { station, sighting, translator, .. } = self.seen;
+        let Seen { waypoint, sighting, translator, .. } = self.seen;
         let Sighting { source, destination, interface, .. } = sighting;
         let is_last = self.is_at_turn();
-        let stays_on_host = !is_last && self.to.stations.iter().all(|next| next.node == station.node);
-        let lacks_nat = self.first.station.container.is_some() && *source == self.first.sighting.source;
+        let stays_on_host = !is_last && self.to.waypoints.iter().all(|next| next.node == waypoint.node);
+        let lacks_nat = self.first.waypoint.container.is_some() && *source == self.first.sighting.source;
         let route = format!("a wrong route or routing rule leads {destination} to {interface}");
 
-        let guess = match station.container {
+        let guess = match waypoint.container {
             _ if !translator.is_empty() && interface == "lo" => {
                 "that NAT rule leads to a local program, such as a proxy: start the program, or remove the rule"
                     .to_owned()
@@ -372,12 +374,12 @@ impl Gap<'_> {
         };
 
         let end = if is_last { "no answer returns".to_owned() } else { format!("do not reach {}", self.next()) };
-        let fate = format!("leave {} through {interface} for {destination}, and {end}", station.name);
+        let fate = format!("leave {} through {interface} for {destination}, and {end}", waypoint.name);
         Explanation { fate, guess }
     }
 
-    /// Returns the names of the stations that lack the probes.
+    /// Returns the names of the waypoints that lack the probes.
     fn next(&self) -> String {
-        Vec::from_iter(self.to.stations.iter().map(|station| station.name.as_str())).join(" or ")
+        Vec::from_iter(self.to.waypoints.iter().map(|waypoint| waypoint.name.as_str())).join(" or ")
     }
 }

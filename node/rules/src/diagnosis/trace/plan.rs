@@ -12,7 +12,7 @@ use crate::dataplane::wireguard;
 
 /// A host, or a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Station {
+pub(crate) struct Waypoint {
     /// The host, or the container's host.
     pub(crate) node: NodeId,
     /// Name of that node.
@@ -23,7 +23,7 @@ pub(crate) struct Station {
     pub(crate) name: String,
 }
 
-impl Station {
+impl Waypoint {
     pub(crate) fn host(node: NodeId, name: &str) -> Self {
         Self { node, node_name: name.to_owned(), container: None, name: format!("host {name}") }
     }
@@ -46,11 +46,11 @@ impl Station {
     }
 }
 
-/// Stations of which each probe passes one, such as the backends of a service.
+/// Waypoints of which each probe passes one, such as the backends of a service.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Stage {
-    /// The stations. Empty: no host traces this stage.
-    pub(super) stations: Vec<Station>,
+    /// The waypoints. Empty: no host traces this stage.
+    pub(super) waypoints: Vec<Waypoint>,
     /// True if the packets are inside a tunnel.
     pub(super) is_wrapped: bool,
     /// True if the packets are answers.
@@ -58,8 +58,8 @@ pub(crate) struct Stage {
 }
 
 impl Stage {
-    pub(crate) fn plain(stations: impl IntoIterator<Item = Station>) -> Self {
-        Self { stations: stations.into_iter().collect(), is_wrapped: false, is_reply: false }
+    pub(crate) fn plain(waypoints: impl IntoIterator<Item = Waypoint>) -> Self {
+        Self { waypoints: waypoints.into_iter().collect(), is_wrapped: false, is_reply: false }
     }
 
     /// Returns a stage that no host traces. Probes that leave for it cannot count as lost.
@@ -68,7 +68,7 @@ impl Stage {
     }
 
     /// Returns the stage of a host that sees the probes inside a tunnel.
-    pub(crate) fn wrapped(host: Station) -> Self {
+    pub(crate) fn wrapped(host: Waypoint) -> Self {
         Self { is_wrapped: true, ..Self::plain([host]) }
     }
 }
@@ -86,7 +86,7 @@ pub struct TracePlan {
 
 impl TracePlan {
     /// Follows probes from a client through some stages, and back. A datagram needs no answer.
-    pub(crate) fn of_connection(client: &Station, probe: ProbeQuestion, further: Vec<Stage>) -> Self {
+    pub(crate) fn of_connection(client: &Waypoint, probe: ProbeQuestion, further: Vec<Stage>) -> Self {
         let mut leg = vec![Stage::plain([client.clone()])];
         leg.extend(further);
         if !probe.port.ends_with("/udp") {
@@ -121,7 +121,7 @@ impl TracePlan {
 
             request.tunnel.push(SocketAddr::new(node.data_addr, port).to_string());
             probes.insert(own, ProbeQuestion { tunnel_to: other.0, encrypted, ..ProbeQuestion::default() });
-            there.push(Stage::wrapped(Station::host(own, &node.name)));
+            there.push(Stage::wrapped(Waypoint::host(own, &node.name)));
         }
 
         let back = back(&there);
@@ -132,22 +132,22 @@ impl TracePlan {
     pub fn requests(&self, tag: u16) -> BTreeMap<NodeId, TraceRequest> {
         let mut requests = BTreeMap::new();
 
-        for station in self.stations() {
+        for waypoint in self.waypoints() {
             let new = || TraceRequest { tag: tag.into(), ..self.request.clone() };
-            let endpoints = &mut requests.entry(station.node).or_insert_with(new).endpoints;
-            if let Some(id) = station.container.filter(|id| !endpoints.contains(&id.0)) {
+            let endpoints = &mut requests.entry(waypoint.node).or_insert_with(new).endpoints;
+            if let Some(id) = waypoint.container.filter(|id| !endpoints.contains(&id.0)) {
                 endpoints.push(id.0);
             }
         }
         requests
     }
 
-    pub(super) fn stations(&self) -> impl Iterator<Item = &Station> {
-        self.legs.iter().flatten().flat_map(|stage| &stage.stations)
+    pub(super) fn waypoints(&self) -> impl Iterator<Item = &Waypoint> {
+        self.legs.iter().flatten().flat_map(|stage| &stage.waypoints)
     }
 
     pub(crate) fn ends_in_container(&self) -> bool {
-        self.stations().last().is_some_and(|station| station.container.is_some())
+        self.waypoints().last().is_some_and(|waypoint| waypoint.container.is_some())
     }
 
     pub(super) fn is_of_tunnel(&self) -> bool {

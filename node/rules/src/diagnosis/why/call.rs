@@ -17,14 +17,14 @@ use self::published::Published;
 use super::probes::{self, Probing};
 use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names, until_failure};
 use crate::cluster::hosts::Outage;
-use crate::diagnosis::trace::{Stage, Station};
+use crate::diagnosis::trace::{Stage, Waypoint};
 
 /// The word for a client outside the cluster. A container with this name takes precedence.
 const OUTSIDE: &str = "outside";
 
 /// The client of a call.
 #[derive(Debug, Clone)]
-pub enum Caller {
+pub enum CallSource {
     /// A machine outside, for which another node stands in.
     Outside,
     /// A container.
@@ -76,9 +76,9 @@ fn failure(kind: StepKind, evidence: String, cure: &str) -> WalkStep {
 
 impl ClusterFacts<'_> {
     /// Returns the client, if the question may be about an address outside the client's networks.
-    pub fn caller(&self, question: &Question) -> Option<Caller> {
+    pub fn caller(&self, question: &Question) -> Option<CallSource> {
         let Ok(clients) = self.clients(question) else {
-            return (question.from.name == OUTSIDE).then_some(Caller::Outside);
+            return (question.from.name == OUTSIDE).then_some(CallSource::Outside);
         };
 
         let to = &question.to;
@@ -96,7 +96,7 @@ impl ClusterFacts<'_> {
 
         let node = self.node(endpoint).to_owned();
         let client = End { endpoint: endpoint.clone(), node, address: *endpoint.addresses.first()? };
-        Some(Caller::Container(Box::new(client)))
+        Some(CallSource::Container(Box::new(client)))
     }
 
     /// Returns the node that a question calls by its name.
@@ -112,7 +112,7 @@ impl ClusterFacts<'_> {
     pub fn callee(
         &self,
         question: &Question,
-        caller: &Caller,
+        caller: &CallSource,
         found: Option<&Resolution>,
         absent: WalkStep,
     ) -> Result<Callee, WalkStep> {
@@ -122,12 +122,12 @@ impl ClusterFacts<'_> {
 
         let Some(address) = question.to.address.or(answer).or(node_address) else {
             return Err(match (caller, found) {
-                (Caller::Outside, _) => failure(
+                (CallSource::Outside, _) => failure(
                     StepKind::Name,
                     format!("{name} is no node, and this host finds no address for that name"),
                     "use a name of pontoon node ls, or the address that the clients call",
                 ),
-                (Caller::Container(client), Some(found)) if !self.is_cluster_name(name) => {
+                (CallSource::Container(client), Some(found)) if !self.is_cluster_name(name) => {
                     names::unresolved(client, name, found)
                 }
                 _ => absent,
@@ -135,7 +135,7 @@ impl ClusterFacts<'_> {
         };
 
         let resolved = match (caller, found) {
-            (Caller::Container(client), Some(found)) if answer.is_some() => {
+            (CallSource::Container(client), Some(found)) if answer.is_some() => {
                 Some(names::resolved(client, name, &address.to_string(), found))
             }
             _ => None,
@@ -161,13 +161,13 @@ impl ClusterFacts<'_> {
     pub fn call(
         &self,
         question: &Question,
-        caller: &Caller,
+        caller: &CallSource,
         callee: Callee,
         may_leave: bool,
     ) -> Result<Call, WalkStep> {
         let Callee { address, owner, resolved } = callee;
         let owner = owner.and_then(|id| self.state.nodes.get(&id));
-        let is_from_outside = matches!(caller, Caller::Outside);
+        let is_from_outside = matches!(caller, CallSource::Outside);
         if address.is_loopback() && is_from_outside || address.is_unspecified() || address.is_multicast() {
             let evidence = format!("cannot test {address}, which is no address of another machine");
             return Err(failure(StepKind::Name, evidence, "use the address of the server's host"));
@@ -187,10 +187,10 @@ impl ClusterFacts<'_> {
         let published = published.filter(|_| forwarded.is_none());
 
         let client = match caller {
-            Caller::Container(client) => client.station(),
-            Caller::Outside => self.stand_in(question, owner)?,
+            CallSource::Container(client) => client.waypoint(),
+            CallSource::Outside => self.stand_in(question, owner)?,
         };
-        let called_host = owner.map(|node| Station::host(node.id, &node.name));
+        let called_host = owner.map(|node| Waypoint::host(node.id, &node.name));
         let server = called_host.as_ref().map_or(address.to_string(), |host| format!("{} at {address}", host.name));
 
         let name_step =
@@ -215,7 +215,7 @@ impl ClusterFacts<'_> {
     }
 
     /// Returns the host that plays the outside client: best this host, and the called host only as the last choice.
-    fn stand_in(&self, question: &Question, owner: Option<&Node>) -> Result<Station, WalkStep> {
+    fn stand_in(&self, question: &Question, owner: Option<&Node>) -> Result<Waypoint, WalkStep> {
         let is_me = |node: &Node| Some(node.id) == self.services.node;
         let answers =
             |node: &&Node| is_me(node) || node.state == NodeState::Ready && !node.behind_nat && !self.is_dead(node.id);
@@ -223,18 +223,18 @@ impl ClusterFacts<'_> {
 
         let named = question.from.node.as_ref().and_then(|name| self.state.find_node(name));
         match named.or_else(best) {
-            Some(node) => Ok(Station::host(node.id, &node.name)),
+            Some(node) => Ok(Waypoint::host(node.id, &node.name)),
             None => Err(failure(StepKind::Host, "no node can send the probes".to_owned(), "see pontoon status")),
         }
     }
 
     /// Returns the step for a called host that is dead or unknown.
-    fn called_host_step(&self, question: &Question, caller: &Caller, owner: Option<&Node>) -> Option<WalkStep> {
+    fn called_host_step(&self, question: &Question, caller: &CallSource, owner: Option<&Node>) -> Option<WalkStep> {
         match (caller, owner) {
             (_, Some(node)) if self.is_dead(node.id) => {
                 Some(hosts::silent(&node.name, NoAnswer::Outage(Outage::HostDown), ""))
             }
-            (Caller::Outside, None) => {
+            (CallSource::Outside, None) => {
                 let reason =
                     format!("no node has this address; if a router leads it to a node, ask for {}@NODE", question.to);
                 Some(WalkStep::untested(StepKind::Host, reason))
@@ -245,7 +245,7 @@ impl ClusterFacts<'_> {
 }
 
 /// Returns a stage for each host that the probes pass behind the client: the client's host, and the called host.
-fn host_stages(client: &Station, called_host: Option<Station>) -> Vec<Stage> {
+fn host_stages(client: &Waypoint, called_host: Option<Waypoint>) -> Vec<Stage> {
     let mut hosts = vec![client.its_host()];
     hosts.extend(called_host);
     hosts.retain(|host| host != client);

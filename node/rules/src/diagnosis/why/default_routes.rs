@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use pontoon_proto::v1::{DefaultRouteUse, Level, StepKind, UnansweredCall};
 
-use super::{Caller, ClusterFacts, ContainerPair, PairFacts, Question, WalkStep};
+use super::{CallSource, ClusterFacts, ContainerPair, PairFacts, Question, WalkStep};
 use crate::diagnosis::advertised::{cure, describe, evidence, is_meant, servers};
 
 /// Returns a warning if the client also calls the server at such an address. The first connection of a client often
@@ -25,11 +25,11 @@ impl ClusterFacts<'_> {
     pub fn with_default_routes(
         &self,
         question: &Question,
-        (caller, address): (&Caller, IpAddr),
+        (caller, address): (&CallSource, IpAddr),
         samples: &[DefaultRouteUse],
         mut steps: Vec<WalkStep>,
     ) -> Vec<WalkStep> {
-        let Caller::Container(client) = caller else { return steps };
+        let CallSource::Container(client) = caller else { return steps };
         let Some(own) = samples.iter().find(|own| own.endpoints.contains(&client.endpoint.id.0)) else { return steps };
 
         let port = question.port.map(|port| port.to_string()).unwrap_or_default();

@@ -103,7 +103,7 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
     };
 
     let probe = probes::to(silent, Some(DNS_PORT), false);
-    let probing = Probing { client: client.station(), probe, stages: Vec::new(), server: silent.to_string() };
+    let probing = Probing { client: client.waypoint(), probe, stages: Vec::new(), server: silent.to_string() };
     let step = if silent == RESOLVER && found.refused.contains(&silent.to_string()) {
         without_resolver(client)
     } else if silent == RESOLVER && !found.unanswered.is_empty() && !found.unanswered.eq_ignore_ascii_case(name) {

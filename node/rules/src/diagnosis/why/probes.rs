@@ -6,7 +6,7 @@ use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
 
 use super::{ContainerPair, FollowUp, Question, WalkStep};
-use crate::diagnosis::trace::{Stage, Station, TracePlan};
+use crate::diagnosis::trace::{Stage, TracePlan, Waypoint};
 
 /// Number of probes that measure the loss.
 const SAMPLES: u32 = 20;
@@ -43,7 +43,7 @@ pub(super) fn is_lossy(result: &ProbeResult) -> bool {
 #[derive(Debug, Clone)]
 pub(super) struct Probing {
     /// Sender of the probes.
-    pub(super) client: Station,
+    pub(super) client: Waypoint,
     /// Question that makes the client's node send the probes.
     pub(super) probe: ProbeQuestion,
     /// Stages behind the client.

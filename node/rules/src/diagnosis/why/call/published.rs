@@ -107,7 +107,7 @@ impl Published {
         if !self.is_complete {
             return Some(Stage::unknown());
         }
-        Some(Stage::plain(self.pairs.iter().map(|pair| pair.server().station())))
+        Some(Stage::plain(self.pairs.iter().map(|pair| pair.server().waypoint())))
     }
 
     /// Returns each pair with its questions. The link itself may open no connection, so the questions have no probes.
