@@ -438,3 +438,48 @@ async fn an_observer_that_joins_just_after_a_move_keeps_the_new_address() {
     assert_eq!(observer.peers()[&FOUNDER], server.peer());
     until("the observer has the state", || observer.state().nodes.contains_key(&admitted.node)).await;
 }
+
+/// Starts an observer that no connection reaches.
+async fn behind_nat(number: u8, hub: &Daemon) -> Daemon {
+    let mut home = Daemon::start(number).await;
+    let node = AdmitNode { behind_nat: true, ..home.admission() };
+    let admitted = admit(&home.key, hub.address, &node, DEADLINE).await.unwrap();
+    home.key.certify(admitted.certificate).unwrap();
+
+    let options = StoreOptions { members: admitted.members, ..home.options(admitted.raft_id) };
+    home.slot.set(Some(Store::observe(options, None).await.unwrap()));
+    home.report().await;
+    home.free_port().await;
+    home
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_call_reaches_a_node_behind_nat_and_tells_of_an_unknown_method() {
+    let hub = Daemon::start(1).await;
+    hub.found().await;
+    let called = behind_nat(2, &hub).await;
+    let caller = behind_nat(3, &hub).await;
+    let node = called.store().node();
+
+    let known = v1::ListRivalsResponse { rivals: vec![v1::Rival::default()] };
+    let encoded = prost::Message::encode_to_vec(&known);
+    called.slot.answer_calls(move |call| {
+        let response = (call.method == "ListRivals").then(|| encoded.clone());
+        Box::pin(async move { Ok(response) })
+    });
+
+    let calls = async {
+        while hub.slot.call(node, &v1::ListRivalsRequest {}, DEADLINE).await.is_err() {
+            tokio::time::sleep(Duration::from_millis(5)).await;
+        }
+        for daemon in [&hub, &caller, &called] {
+            let rivals = daemon.slot.call(node, &v1::ListRivalsRequest {}, DEADLINE).await.unwrap();
+            assert_eq!(rivals.as_ref(), Some(&known));
+            assert_eq!(daemon.slot.call(node, &v1::ListTakeoversRequest {}, DEADLINE).await.unwrap(), None);
+        }
+    };
+    tokio::select! {
+        ended = timeout(PATIENCE, calls) => assert!(ended.is_ok(), "the hub has got no connection"),
+        () = called.slot.keep_reverse_connections() => unreachable!(),
+    }
+}
