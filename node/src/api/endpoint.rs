@@ -9,6 +9,7 @@ use pontoon_proto::{v1, value};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_store::model::id::{Mac, NetworkId};
 use pontoon_store::model::rejection::Reason;
+use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::access::origin;
@@ -16,6 +17,7 @@ use super::repeat;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
+use crate::member::WRITE_DEADLINE;
 use crate::member::endpoints::attach;
 use crate::member::endpoints::attach::{Attachment, Selection};
 
@@ -35,6 +37,8 @@ impl EndpointService for Endpoints {
         if repeat::may_repeat(&member, &request).await
             && let Some(endpoint) = repeat::endpoint(&member, &attachment, &labels)?
         {
+            // The daemon may have been killed before the last report of the first request.
+            member.table().reported(Instant::now() + WRITE_DEADLINE, &endpoint).await?;
             return Ok(repeat::unchanged(Response::new(attach::response(&member.view(), &endpoint))));
         }
 

@@ -9,7 +9,7 @@ use pontoon_rules::cluster::differences::Differences;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::host_link::Exposure;
 use pontoon_store::model::movable::MovableAddress;
-use pontoon_store::model::object::{Endpoint, Labels, Network, Node};
+use pontoon_store::model::object::{Endpoint, EndpointState, Labels, Network, Node};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::service::VirtualService;
 use pontoon_store::model::state::State;
@@ -116,12 +116,13 @@ pub(super) fn is_exposed(member: &Member, network: &Network, wanted: &Exposure) 
 pub(super) fn endpoint(member: &Member, wanted: &Attachment, labels: &Labels) -> Result<Option<Endpoint>, DaemonError> {
     // The attachment reports a missing namespace.
     let Ok(sandbox) = kernel::sandbox(&wanted.netns) else { return Ok(None) };
-    let state = member.view();
+    let (state, ended) = member.view_with_ended();
     let network = find_network(&state, &wanted.network)?;
 
+    // The attachment ends an unfinished endpoint, and begins again.
+    let is_finished = |own: &&Endpoint| own.state == EndpointState::Active && !ended.contains(&own.id);
     let found = state.endpoints_of_sandbox(member.node(), &sandbox.key).find(|own| own.network == network.id);
-    let Some((endpoint, placement)) =
-        found.and_then(|own| Some((own, own.placement.as_ref().filter(|_| own.is_placed())?)))
+    let Some((endpoint, placement)) = found.filter(is_finished).and_then(|own| Some((own, own.placement.as_ref()?)))
     else {
         return Ok(None);
     };

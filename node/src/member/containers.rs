@@ -310,7 +310,7 @@ impl<'a> HostTable<'a> {
         let replica = self.member.replica();
         match holding.row(endpoint.id) {
             Some(row) => row.is_in(&replica),
-            None => !replica.endpoints.contains_key(&endpoint.id),
+            None => !endpoint.is_row() || !replica.endpoints.contains_key(&endpoint.id),
         }
     }
 
