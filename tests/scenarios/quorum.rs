@@ -9,6 +9,7 @@ use anyhow::{Context, Result, anyhow, bail, ensure};
 use pontoon_tests::lab::{Cluster, run};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
+use serde_json::json;
 
 use super::environment::Environment;
 use super::policy::in_parallel;
@@ -148,6 +149,62 @@ fn quorum_is_lost_midway() -> Result<()> {
         }
         bail!("none of {TRIES} attaches was cut off midway")
     })
+}
+
+#[test]
+fn a_restart_does_not_undo_a_detach_that_has_lost_the_quorum() -> Result<()> {
+    run(|cluster| {
+        cluster.cli(0).run("network create n")?;
+        for number in 0..TRIES {
+            if detach_is_cut_off(cluster, &format!("c{number}"))? {
+                return Ok(());
+            }
+        }
+        bail!("none of {TRIES} detaches was cut off midway")
+    })
+}
+
+/// Pauses the other daemons when the interface of a detach is gone. Returns whether the detach was interrupted.
+fn detach_is_cut_off(cluster: &mut Cluster, name: &str) -> Result<bool> {
+    let container = cluster.container(0, name)?;
+    cluster.cli(0).run(&container.attach_line("n", "--ifname early0"))?;
+    let mut inside = container.netns.command("sleep").arg("60").spawn()?;
+    let links = format!("/proc/{}/net/dev", inside.id());
+    let has_interface = || fs::read_to_string(&links).is_ok_and(|links| links.contains("early0"));
+    wait_for("the process to enter the namespace", ANSWER, || has_interface().then_some(()).context("not yet"))?;
+
+    let cli = cluster.cli(0);
+    let line = format!("detach --name {name}");
+    let request = thread::spawn(move || cli.try_run(&line));
+    while has_interface() && !request.is_finished() {
+        thread::yield_now();
+    }
+    cluster.pause(&[1, 2])?;
+    let is_interrupted = request.join().map_err(|_| anyhow!("the request panicked"))??.is_err();
+
+    if is_interrupted {
+        cluster.daemon(0).kill9()?;
+        cluster.daemon(0).up()?;
+        wait_for("the first pass", ANSWER * 6, || {
+            let status = cluster.status(0)?;
+            ensure!(status["data_plane"]["first_pass_done"] == true, "{status}");
+            Ok(())
+        })?;
+    }
+    let is_back = has_interface();
+    inside.kill()?;
+    inside.wait()?;
+    ensure!(!is_back, "the interface is back");
+
+    cluster.daemon(1).resume()?;
+    cluster.daemon(2).resume()?;
+    wait_for("the lease to be released", ANSWER * 6, || {
+        let answer = cluster.cli(1).run("lease ls --state active")?;
+        ensure!(answer["freshness"]["linearizable"] == true && answer["leases"] == json!([]), "{answer}");
+        Ok(())
+    })?;
+    cluster.wait_all_ready()?;
+    Ok(is_interrupted)
 }
 
 /// Pauses the other daemons when the interface of an attach appears. Returns whether the attach was interrupted.
