@@ -1,6 +1,5 @@
 //! Tests of the fast path with damaged devices and unusual containers.
 
-use aya::util::KernelVersion;
 use pontoon_node::kernel::Kernel;
 
 use crate::guard::scene;
@@ -68,7 +67,8 @@ fn ports_in_use_get_the_fast_path_without_a_new_qdisc() {
     }
 
     let host = &hosts[0];
-    let has_tcx = KernelVersion::current().unwrap() >= KernelVersion::new(6, 6, 0);
+    let version: Vec<u32> = host.overlay("uname -r").split('.').take(2).map(|part| part.parse().unwrap()).collect();
+    let has_tcx = (version[0], version[1]) >= (6, 6);
     for damage in ["true", "bridge fdb del 02:42:0a:00:00:02 dev v2 master"] {
         host.overlay(damage);
         host.settle(&cluster.state);
