@@ -13,7 +13,7 @@ use crate::features::dns::Rank;
 const DEFAULT_BRIDGE: &str = "bridge";
 
 /// Returns the changes that bring `details` up to the observation `now`. Containers that are the same in the previous
-/// observation `before` need no new details.
+/// observation `before` need no new details, unless the networks have changed.
 pub fn detail_changes(details: &Details, before: &Observation, now: &Observation) -> DetailChanges {
     let earlier = by_id(before);
     let present = by_id(now);
@@ -22,8 +22,9 @@ pub fn detail_changes(details: &Details, before: &Observation, now: &Observation
     let mut changes: DetailChanges = gone.map(|id| (id.clone(), None)).collect();
 
     let is_unchanged = |on: &SeenAttachment| before.inspected.get(&on.endpoint) == now.inspected.get(&on.endpoint);
+    let has_same_networks = before.seen.networks == now.seen.networks && before.kinds == now.kinds;
     for (id, container) in present {
-        if earlier.get(id) == Some(&container) && container.attachments.iter().all(is_unchanged) {
+        if has_same_networks && earlier.get(id) == Some(&container) && container.attachments.iter().all(is_unchanged) {
             continue;
         }
 
@@ -93,8 +94,32 @@ mod tests {
     use crate::containers::compose;
     use crate::containers::facts::ContainerFacts;
     use crate::containers::labels::values::ContainerLabels;
+    use crate::containers::seen::SeenNetwork;
     use crate::features::policy::Policy;
     use crate::fixtures::small_state;
+
+    #[test]
+    fn a_network_that_is_listed_after_its_container_has_no_names_of_the_engine() {
+        let attachment = SeenAttachment {
+            endpoint: "run".to_owned(),
+            network: "id".to_owned(),
+            name: "app".to_owned(),
+            ..SeenAttachment::default()
+        };
+        let container = SeenContainer { name: "web".to_owned(), attachments: vec![attachment], ..Default::default() };
+
+        let mut early = Observation::default();
+        early.seen.containers.push(container);
+        early.inspected.insert("run".to_owned(), Inspected::default());
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &early));
+        assert!(details.has_engine_name("app", "web"));
+
+        let mut late = early.clone();
+        late.seen.networks.push(SeenNetwork { id: "id".to_owned(), ours: true, ..SeenNetwork::default() });
+        details.apply(detail_changes(&details, &early, &late));
+        assert!(!details.has_engine_name("app", "web"));
+    }
 
     #[test]
     fn a_suggested_rule_selects_a_job_by_a_label_that_its_row_lacks() {
