@@ -36,9 +36,9 @@ impl EndpointService for Endpoints {
         refuse_overlay(&self.0.config.names(), &attachment.netns)?;
         if repeat::may_repeat(&member, &request).await
             && let Some(endpoint) = repeat::endpoint(&member, &attachment, &labels)?
-        {
             // The daemon may have been killed before the last report of the first request.
-            member.table().reported(Instant::now() + WRITE_DEADLINE, &endpoint).await?;
+            && let Some(endpoint) = member.table().reported(Instant::now() + WRITE_DEADLINE, &endpoint).await?
+        {
             return Ok(repeat::unchanged(Response::new(attach::response(&member.view(), &endpoint))));
         }
 

@@ -13,7 +13,7 @@ use pontoon_store::model::workload::Workload;
 use tokio::time::{Instant, timeout_at};
 
 use super::HostTable;
-use crate::error::DaemonError;
+use crate::error::{DaemonError, unless_over};
 use crate::member::WRITE_DEADLINE;
 
 impl HostTable<'_> {
@@ -71,8 +71,18 @@ impl HostTable<'_> {
         })
     }
 
-    /// Removes the row of an endpoint whose interfaces are gone. Needs no majority.
-    pub(crate) async fn detach(self, endpoint: &Endpoint, origin: Option<&Origin>) -> Result<(), DaemonError> {
+    /// Removes the row of an endpoint whose interfaces are gone. Needs a majority only after the loss of the table.
+    pub(crate) async fn detach(
+        self,
+        end: Instant,
+        endpoint: &Endpoint,
+        origin: Option<&Origin>,
+    ) -> Result<(), DaemonError> {
+        if let Some(_no_creation) = self.missing().await {
+            let command = Command::RemoveEndpoint { endpoint: endpoint.id, epoch: endpoint.epoch };
+            return unless_over(self.member.propose_until(end, command, origin).await);
+        }
+
         let origin = origin.cloned().unwrap_or_else(Origin::daemon);
         self.change(|table, context| table.detach(context, endpoint, origin)).await
     }

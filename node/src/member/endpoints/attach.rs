@@ -22,7 +22,7 @@ use tokio::time::Instant;
 use tracing::warn;
 
 use super::ending::{end, end_later};
-use super::local::Attaching;
+use super::local::{Attaching, Turn};
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, objects};
@@ -107,7 +107,7 @@ async fn create_endpoint<'a>(
     origin: Option<&Origin>,
 ) -> Result<(Endpoint, Attaching<'a>), DaemonError> {
     let network = objects::find_network(&member.replica(), &wanted.network)?.id;
-    let guard = member.local_endpoints.begin_attaching(network, sandbox).await?;
+    let guard = member.local_endpoints.begin_attaching(network, sandbox, &wanted.name).await?;
     end_unfinished(member, network, sandbox, origin).await?;
     check_port(&member.view(), network, member.node())?;
 
@@ -225,7 +225,7 @@ pub async fn detach(
     // An outdated state could lack some of the endpoints to detach.
     member.refresh().await?;
     let selected = select(member, &selection)?;
-    let sandboxes: Vec<&Sandbox> = selected.iter().filter_map(Endpoint::sandbox).collect();
+    let sandboxes = selected.iter().filter_map(|own| Some(Turn::Sandbox(own.sandbox()?.key.clone()))).collect();
     let _turns = member.local_endpoints.take_turns(sandboxes).await;
 
     let views = {

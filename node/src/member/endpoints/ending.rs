@@ -3,6 +3,7 @@
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::{EndpointId, Epoch};
+use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::owner::Owner;
 use tokio::time::Instant;
 
@@ -40,13 +41,23 @@ pub(crate) async fn end_until(
     let report = member.reconciler.pass_for(endpoints.iter().map(|(id, _)| *id)).await?;
 
     let mut result = Ok(());
-    for (endpoint, epoch) in endpoints {
-        if let Some(problem) = report.not_removed.get(endpoint) {
-            let message = format!("cannot remove the interface of endpoint {endpoint}: {problem}");
+    let mut detached = Vec::new();
+    for &(id, epoch) in endpoints {
+        if let Some(problem) = report.not_removed.get(&id) {
+            let message = format!("cannot remove the interface of endpoint {id}: {problem}");
             result = Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status"));
+        } else if let Some(row) = attached_row(member, id) {
+            member.table().detach(deadline, &row, origin).await?;
+            detached.push(row);
         } else {
-            release(deadline, member, *endpoint, *epoch, origin).await?;
+            release(deadline, member, id, epoch, origin).await?;
         }
+    }
+
+    // All removals are on disk before the first wait, so that no restart brings an interface back.
+    for row in &detached {
+        member.table().reported(deadline, row).await?;
+        member.local_endpoints.finish_ending(row.id, &member.view());
     }
 
     // Remove the bridge and the egress interface if no other endpoint needs them. Another endpoint of the container may
@@ -66,7 +77,17 @@ pub(crate) async fn end_later(member: &Member, endpoints: &[(EndpointId, Epoch)]
     Ok(())
 }
 
-/// Ends an endpoint without an interface. Succeeds if the endpoint has already ended.
+/// Returns an endpoint if it is a row of `pontoon attach`.
+fn attached_row(member: &Member, id: EndpointId) -> Option<Endpoint> {
+    // The view lacks a row whose removal is unreported, and the replica lacks a row whose creation is.
+    let in_view = member.view().endpoints.get(&id).cloned();
+    let known = in_view.or_else(|| member.replica().endpoints.get(&id).cloned());
+
+    known.filter(|known| known.owner() == Owner::Attach && known.is_row())
+}
+
+/// Ends an endpoint with a plain write. An engine's endpoint with a known container is stopped, and keeps its leases. Any
+/// other endpoint is removed. Succeeds if the endpoint has already ended.
 async fn release(
     deadline: Instant,
     member: &Member,
@@ -74,22 +95,15 @@ async fn release(
     epoch: Epoch,
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    // The view lacks a row whose removal is unreported, and the replica lacks a row whose creation is.
-    let in_view = member.view().endpoints.get(&endpoint).cloned();
-    let known = in_view.or_else(|| member.replica().endpoints.get(&endpoint).cloned());
+    let is_of_known_container = |known: &Endpoint| known.owner() == Owner::Engine && known.container_id.is_some();
+    let has_container = member.replica().endpoints.get(&endpoint).is_some_and(is_of_known_container);
+    let command = if has_container {
+        Command::StopEndpoint { endpoint, epoch }
+    } else {
+        Command::RemoveEndpoint { endpoint, epoch }
+    };
 
-    match known {
-        Some(row) if row.owner() == Owner::Attach && row.is_row() && member.table().exists() => {
-            member.table().detach(&row, origin).await?;
-            member.table().reported(deadline, &row).await?;
-        }
-        // An engine's endpoint with a known container keeps its leases.
-        Some(known) if known.owner() == Owner::Engine && known.container_id.is_some() => {
-            unless_over(member.propose_until(deadline, Command::StopEndpoint { endpoint, epoch }, origin).await)?;
-        }
-        _ => unless_over(member.propose_until(deadline, Command::RemoveEndpoint { endpoint, epoch }, origin).await)?,
-    }
-
+    unless_over(member.propose_until(deadline, command, origin).await)?;
     member.local_endpoints.finish_ending(endpoint, &member.view());
     Ok(())
 }

@@ -42,9 +42,9 @@ struct Facts {
     /// Networks and namespaces of the running attach requests. A pending endpoint of this node without an entry here is
     /// unfinished: the daemon was killed, or the answer to a write was lost.
     attaching: BTreeSet<(NetworkId, String)>,
-    /// Locks of the namespaces on which requests work. The log chooses the interface names and the way out of a new
-    /// endpoint, and so must know all other changes of its namespace.
-    turns: BTreeMap<String, Weak<tokio::sync::Mutex<()>>>,
+    /// Locks of the namespaces and the names on which requests work. The log checks the name of a new endpoint, and chooses
+    /// its interfaces, so it must know the result of each earlier request.
+    turns: BTreeMap<Turn, Weak<tokio::sync::Mutex<()>>>,
     /// Endpoints to end, from detaches and failed attaches. The reconcile loop removes their interfaces. An entry stays
     /// until the cluster has confirmed the end.
     ending: BTreeMap<EndpointId, Ending>,
@@ -57,6 +57,15 @@ struct Facts {
     starting: BTreeSet<String>,
     /// Engine ids of endpoints that the engine has ended, or whose creation failed, with the time.
     ended: BTreeMap<String, Instant>,
+}
+
+/// A thing on which only one attach or detach works at a time.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Turn {
+    /// The namespace with this key.
+    Sandbox(String),
+    /// The name of a container.
+    Name(String),
 }
 
 /// Pass that makes the interface of an endpoint.
@@ -86,7 +95,7 @@ impl LocalEndpoints {
         self.details.borrow().clone()
     }
 
-    /// Begins to attach a namespace to a network, after the other requests for the namespace.
+    /// Begins to attach a namespace to a network, after the other requests for the namespace or the name.
     ///
     /// # Errors
     ///
@@ -95,6 +104,7 @@ impl LocalEndpoints {
         &self,
         network: NetworkId,
         sandbox: &Sandbox,
+        name: &str,
     ) -> Result<Attaching<'_>, DaemonError> {
         let key = (network, sandbox.key.clone());
         if !self.facts.lock().attaching.insert(key.clone()) {
@@ -103,33 +113,28 @@ impl LocalEndpoints {
             return Err(DaemonError::new(ErrorKind::AttachInProgress, message, hint));
         }
 
-        let mut attaching = Attaching { local: self, key, turn: Vec::new() };
-        attaching.turn = self.take_turns([sandbox]).await;
+        let mut attaching = Attaching { local: self, key, turns: Vec::new() };
+        attaching.turns =
+            self.take_turns([Turn::Sandbox(sandbox.key.clone()), Turn::Name(name.to_owned())].into()).await;
         Ok(attaching)
     }
 
-    /// Waits until no other request works on these namespaces. Other requests then wait for the guards.
-    pub(crate) async fn take_turns<'a>(
-        &self,
-        sandboxes: impl IntoIterator<Item = &'a Sandbox>,
-    ) -> Vec<OwnedMutexGuard<()>> {
-        // The fixed order prevents a deadlock.
-        let keys: BTreeSet<&String> = sandboxes.into_iter().map(|sandbox| &sandbox.key).collect();
-
+    /// Waits for these turns. Other requests then wait for the guards. The order of the set prevents a deadlock.
+    pub(crate) async fn take_turns(&self, turns: BTreeSet<Turn>) -> Vec<OwnedMutexGuard<()>> {
         let mut guards = Vec::new();
-        for key in keys {
-            guards.push(self.turn_of(key).lock_owned().await);
+        for turn in turns {
+            guards.push(self.lock_of(turn).lock_owned().await);
         }
         guards
     }
 
-    fn turn_of(&self, key: &str) -> Arc<tokio::sync::Mutex<()>> {
+    fn lock_of(&self, turn: Turn) -> Arc<tokio::sync::Mutex<()>> {
         let turns = &mut self.facts.lock().turns;
-        turns.retain(|_, turn| turn.strong_count() > 0);
+        turns.retain(|_, lock| lock.strong_count() > 0);
 
-        let turn = turns.get(key).and_then(Weak::upgrade).unwrap_or_default();
-        turns.insert(key.to_owned(), Arc::downgrade(&turn));
-        turn
+        let lock = turns.get(&turn).and_then(Weak::upgrade).unwrap_or_default();
+        turns.insert(turn, Arc::downgrade(&lock));
+        lock
     }
 
     /// Returns whether a request is attaching the endpoint's namespace, or the endpoint has not ended completely.
@@ -264,7 +269,7 @@ impl LocalEndpoints {
 pub(crate) struct Attaching<'a> {
     local: &'a LocalEndpoints,
     key: (NetworkId, String),
-    turn: Vec<OwnedMutexGuard<()>>,
+    turns: Vec<OwnedMutexGuard<()>>,
 }
 
 impl Drop for Attaching<'_> {

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::time::Duration;
 
-use pontoon_model::object::{Lease, Network, NodeState};
+use pontoon_model::object::{Lease, LeaseState, Network, NodeState};
 use pontoon_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
@@ -107,7 +107,7 @@ impl Stock {
 }
 
 impl Holding {
-    /// Returns the addresses that are recalled, reserved, chosen and long unused, or beyond the node's share.
+    /// Returns the addresses that are recalled, reserved, chosen and long unused, granted in vain, or beyond the node's share.
     pub(super) fn due_for_return(&self, context: Context<'_>, network: &Network) -> BTreeSet<IpAddr> {
         let Context { replica, me, now, .. } = context;
         let Some(block) = replica.blocks.get(&(network.id, me)) else { return BTreeSet::new() };
@@ -122,7 +122,12 @@ impl Holding {
                 && (free.last.is_some() || Timer::Surplus.is_over(free.since, now));
             let is_long_unused = self.stock.chosen.contains(&free.address) && Timer::Chosen.is_over(free.since, now);
 
-            if block.recalled.contains(&free.address) || is_reserved || is_long_unused {
+            // A failed `pontoon attach` has left the last address of its name, which the log keeps for that name.
+            let is_kept = |lease: &Lease| matches!(lease.state, LeaseState::Cooling { until } if until > replica.clock);
+            let is_unclaimed =
+                free.last.is_none() && lease.is_some_and(is_kept) && Timer::Surplus.is_over(free.since, now);
+
+            if block.recalled.contains(&free.address) || is_reserved || is_long_unused || is_unclaimed {
                 due.insert(free.address);
             }
         }

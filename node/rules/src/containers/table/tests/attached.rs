@@ -97,9 +97,24 @@ fn a_detached_name_gets_its_address_again_and_no_container_of_the_engine_takes_i
 }
 
 #[test]
+fn a_name_keeps_its_address_after_a_grant_that_has_made_no_row() {
+    let mut site = pair();
+    let first = site.attach(0, "db");
+    site.detach(0, &first, "alice");
+    site.report(0);
+
+    site.grant_endpoint(site.wanted(0, "db"));
+    site.step(0, Event::Replicated);
+    site.wait(2);
+    site.give_back(0);
+    assert_eq!(site.attach(0, "db").addresses, first.addresses);
+}
+
+#[test]
 fn the_audit_log_names_the_author_of_each_detach() {
     let mut site = pair();
-    let [a, b] = ["a", "b"].map(|name| site.attach(0, name));
+    let a = site.attach(0, "a");
+    let b = site.attach(0, "b");
     let web = site.run(0, "web");
     site.report(0);
 
