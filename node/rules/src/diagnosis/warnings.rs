@@ -120,10 +120,10 @@ impl Code {
     }
 
     /// Returns a warning from a text of the form `evidence; cure`, which commands also print as it is. The first
-    /// semicolon ends the evidence.
+    /// semicolon outside quotes ends the evidence.
     pub fn of_text(self, text: impl AsRef<str>) -> Warning {
         let text = text.as_ref();
-        text.split_once("; ").map_or_else(|| self.of_error(text), |(evidence, cure)| self.with(evidence, cure))
+        split_cure(text).map_or_else(|| self.of_error(text), |(evidence, cure)| self.with(evidence, cure))
     }
 
     /// Returns a warning about an error of any origin, for which the daemon knows no special cure.
@@ -135,6 +135,26 @@ impl Code {
     pub fn of_finding(self, finding: Finding) -> Warning {
         self.with(finding.evidence, finding.cure).about(finding.subject)
     }
+}
+
+/// Splits a text at the first semicolon outside quotes. A user's text, such as the value of a label, is in quotes.
+fn split_cure(text: &str) -> Option<(&str, &str)> {
+    let mut is_quoted = false;
+    let mut characters = text.char_indices();
+
+    while let Some((position, character)) = characters.next() {
+        match character {
+            '\\' if is_quoted => {
+                characters.next();
+            }
+            '"' => is_quoted = !is_quoted,
+            ';' if !is_quoted && text[position..].starts_with("; ") => {
+                return Some((&text[..position], &text[position + 2..]));
+            }
+            _ => {}
+        }
+    }
+    None
 }
 
 /// A problem that a node has found.
@@ -231,6 +251,15 @@ mod tests {
 
             assert!(code.of_text("a is full").cure.contains("pontoon doctor"));
         }
+    }
+
+    #[test]
+    fn a_semicolon_in_a_label_does_not_begin_the_cure() {
+        let evidence = format!("the label {:?} is no rule", "web\"; db");
+        let warning = Code::ContainerLabel.of_text(format!("{evidence}; mend the label"));
+
+        assert_eq!(warning.evidence, evidence);
+        assert_eq!(warning.cure, "mend the label");
     }
 
     #[test]
