@@ -479,6 +479,7 @@ async fn a_call_reaches_a_node_behind_nat_and_tells_of_an_unknown_method() {
         }
     };
     tokio::select! {
+        biased;
         ended = timeout(PATIENCE, calls) => assert!(ended.is_ok(), "the hub has got no connection"),
         () = called.slot.keep_reverse_connections() => unreachable!(),
     }
