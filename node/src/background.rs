@@ -227,10 +227,12 @@ fn spawn_for_tunnels(daemon: &Daemon, member: &Arc<Member>, keys: TunnelFolder) 
 fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinHandle<()>> {
     let tasks = &daemon.tasks;
     let forwarder = member.clone();
+    let creation = TableCreation::new(member.clone(), daemon.config.data_dir.join(JOURNAL));
     let mut spawned = vec![
         spawn_loop(member, tasks.task("changes"), async move {
             forwarder.unless_stopped(forwarder.containers.forward_changes(forwarder.store())).await.unwrap_or_default()
         }),
+        spawn_periodic(member, tasks.task("table"), creation),
         spawn_periodic(member, tasks.task("containers"), Reporter::new(member.clone())),
         spawn_loop(member, tasks.task("holders"), holders::run(member.clone(), daemon.slot.clone())),
         spawn_loop(member, tasks.task("traces"), diagnosis::traces::sweep(member.clone(), daemon.config.names())),
@@ -249,9 +251,7 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
         resolver: daemon.names.clone(),
         task: tasks.task("docker"),
     };
-    let creation = TableCreation::new(member.clone(), daemon.config.data_dir.join(JOURNAL));
     spawned.extend([
-        spawn_periodic(member, tasks.task("table"), creation),
         spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))),
         spawn_periodic(member, tasks.task("labels"), WorkloadWriter::new(member.clone())),
         spawn(docker::run(sync)),
