@@ -153,6 +153,46 @@ fn an_interface_that_is_there_already() -> Result<()> {
     })
 }
 
+/// The namespace has an eth0 on another bridge of the host, like a container on one of Docker's own networks.
+#[test]
+fn a_foreign_interface_keeps_its_name_its_port_and_its_default_route() -> Result<()> {
+    alone(|cluster| {
+        let container = cluster.container(0, "c")?;
+        let host = &cluster.hosts()[0].netns;
+        host.ip("link add foreign up type bridge")?;
+        host.ip(&format!("link add outside up master foreign type veth peer eth0 netns {}", container.netns.name()))?;
+        for line in ["address add 192.0.2.2/24 dev eth0", "link set eth0 up", "route add default via 192.0.2.1"] {
+            container.netns.ip(line)?;
+        }
+
+        for (more, ifname) in [("", "eth1"), ("--ifname net0", "net0")] {
+            let answer = cluster.cli(0).run(&container.attach_line("small", more))?;
+            ensure!(answer["endpoint"]["endpoint"]["ifname"] == ifname, "{answer}");
+            let route = container.netns.run("ip", &["-4", "route", "show", "default"])?;
+            ensure!(route.trim() == "default via 192.0.2.1 dev eth0", "{route}");
+
+            cluster.cli(0).run("detach --name c")?;
+            let port = host.run("ip", &["link", "show", "outside"])?;
+            ensure!(port.contains("master foreign") && container.interface("eth0")?.is_some(), "{port}");
+        }
+        Ok(())
+    })
+}
+
+#[test]
+fn a_new_namespace_takes_the_name_of_a_vanished_one_at_once() -> Result<()> {
+    alone(|cluster| {
+        let (old, before) = cluster.attached(0, "web", "small")?;
+        let new = cluster.container(0, "successor")?;
+        old.netns.remove()?;
+
+        let line = format!("attach --network small --netns {} --name web", new.netns.path().display());
+        let answer = cluster.cli(0).run(&line)?;
+        ensure!(answer["endpoint"]["endpoint"]["addresses"][0] == before.addresses[0].to_string(), "{answer}");
+        Ok(())
+    })
+}
+
 #[test]
 fn a_namespace_that_vanishes_gives_its_lease_back() -> Result<()> {
     run(|cluster| {

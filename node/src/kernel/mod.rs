@@ -63,7 +63,7 @@ pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
     GuardReader, closed_inputs, filters, nft_crash, refuses_header_writes, table_use, trace, unanswered_flows,
 };
-pub(crate) use placed::{addresses_in, free_place, static_mac};
+pub(crate) use placed::{addresses_in, free_place, interfaces_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;
 pub(crate) use privileges::is_in_user_namespace;

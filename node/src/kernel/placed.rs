@@ -1,5 +1,6 @@
 //! Location of an interface that an engine has moved, and preparation of the namespace.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::path::Path;
 
@@ -45,6 +46,12 @@ pub(crate) fn free_place(netns: &str) -> Result<Placement, KernelError> {
     let mut names = (0..=links.len()).map(|number| format!("eth{number}"));
     let ifname = names.find(|name| links.iter().all(|link| link.name != *name)).unwrap_or_default();
     Ok(Placement { sandbox: Sandbox { netns: netns.to_owned(), key: inside.key()? }, ifname })
+}
+
+/// Returns the names of all interfaces in a sandbox.
+pub(crate) fn interfaces_in(sandbox: &Sandbox) -> Result<BTreeSet<String>, KernelError> {
+    let links = link::list(&mut open_sandbox(sandbox)?.netlink).map_err(KernelError::netlink("list the links"))?;
+    Ok(links.into_iter().map(|link| link.name).collect())
 }
 
 /// Returns the addresses of all interfaces in a sandbox.

@@ -50,6 +50,7 @@ use pontoon_model::takeover::Takeover;
 use pontoon_model::time::Timestamp;
 use pontoon_model::workload::Workload;
 
+pub use self::attached::with_free_ifnames;
 pub use self::past::PastAddresses;
 use self::request::Offer;
 pub use self::request::{Request, restartable};

@@ -3,7 +3,7 @@
 //!
 //! A node without a table, or beside an older node, writes plain commands. Such an endpoint never becomes a row.
 
-use pontoon_rules::containers::table::{Answer, Event};
+use pontoon_rules::containers::table::{Answer, Event, with_free_ifnames};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::block::GrantEndpoint;
 use pontoon_store::model::command::{Command, CreateEndpoint, OWNERS, Outcome};
@@ -14,6 +14,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::HostTable;
 use crate::error::{DaemonError, unless_over};
+use crate::kernel;
 use crate::member::WRITE_DEADLINE;
 
 impl HostTable<'_> {
@@ -45,6 +46,10 @@ impl HostTable<'_> {
             // Until the table has seen the return of an address, it would return the address again after a new grant.
             self.record(request.network, Event::Replicated).await?;
             let granted = propose(Command::GrantEndpoint(GrantEndpoint { request: request.clone() })).await?;
+
+            // The pass reports a namespace that cannot be read.
+            let taken = granted.sandbox().and_then(|own| kernel::interfaces_in(own).ok()).unwrap_or_default();
+            let granted = with_free_ifnames(&member.replica(), granted, request.ifname.is_some(), taken);
 
             let answer = self.change(|table, context| table.attach(context, granted, labels.clone())).await??;
             if let Answer::Endpoint(pending) = answer

@@ -109,6 +109,7 @@ async fn create_endpoint<'a>(
     let network = objects::find_network(&member.replica(), &wanted.network)?.id;
     let guard = member.local_endpoints.begin_attaching(network, sandbox, &wanted.name).await?;
     end_unfinished(member, network, sandbox, origin).await?;
+    end_vanished_namesake(member, network, &wanted.name, origin).await?;
     check_port(&member.view(), network, member.node())?;
 
     let request = CreateEndpoint {
@@ -137,6 +138,25 @@ async fn create_endpoint<'a>(
         undo(member, &unfinished(member, network, sandbox), error, origin).await;
     }
     Ok((created?, guard))
+}
+
+/// Ends the endpoint with this name if its namespace is gone. The collector may come too late for the successor.
+async fn end_vanished_namesake(
+    member: &Member,
+    network: NetworkId,
+    name: &str,
+    origin: Option<&Origin>,
+) -> Result<(), DaemonError> {
+    let namesake = member.replica().endpoint_named(network, member.node(), name).cloned();
+    let Some(namesake) = namesake.filter(|known| known.owner() == Owner::Attach) else { return Ok(()) };
+
+    // The view lacks the row if the collector has just removed it.
+    let pass = member.reconciler.pass_for([namesake.id]).await?;
+    let is_ending = member.ended().contains(&namesake.id) || !member.view().endpoints.contains_key(&namesake.id);
+    if is_ending || pass.vanished.contains_key(&namesake.id) {
+        end(member, &[(namesake.id, namesake.epoch)], origin).await?;
+    }
+    Ok(())
 }
 
 /// Ends the unfinished endpoints of a namespace. Returns whether there were any.

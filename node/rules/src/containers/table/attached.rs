@@ -69,6 +69,42 @@ impl Table {
     }
 }
 
+/// Returns a granted endpoint whose interfaces have none of the names in `taken`. The log knows only Pontoon's own
+/// interfaces. `keeps_ifname`: the user has chosen the name of the overlay interface.
+pub fn with_free_ifnames(
+    replica: &State,
+    mut granted: Endpoint,
+    keeps_ifname: bool,
+    mut taken: BTreeSet<String>,
+) -> Endpoint {
+    let Some(placement) = &mut granted.placement else { return granted };
+
+    // An interface of the log can be missing until its repair.
+    for other in replica.endpoints_of_sandbox(granted.node, &placement.sandbox.key) {
+        taken.extend(other.placement.iter().map(|placement| placement.ifname.clone()));
+        taken.extend(other.egress.iter().map(|egress| egress.ifname.clone()));
+    }
+
+    if keeps_ifname {
+        taken.insert(placement.ifname.clone());
+    } else {
+        take_free_name(&mut placement.ifname, &mut taken);
+    }
+    if let Some(egress) = &mut granted.egress {
+        take_free_name(&mut egress.ifname, &mut taken);
+    }
+    granted
+}
+
+/// Replaces a name that is taken by the first free `ethN`, and adds the result to `taken`.
+fn take_free_name(name: &mut String, taken: &mut BTreeSet<String>) {
+    let mut number = 0;
+    while !taken.insert(name.clone()) {
+        *name = format!("eth{number}");
+        number += 1;
+    }
+}
+
 impl Step<'_> {
     fn attach(&mut self, endpoint: Endpoint, labels: Labels) -> Result<Answer, Rejection> {
         let holding = &*self.holding;

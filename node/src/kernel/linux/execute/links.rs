@@ -253,9 +253,11 @@ impl Run<'_> {
         let place = place_of_port(veth);
         let links =
             link::list(self.netlink(&place)?).map_err(KernelError::netlink(format!("list the links {place}")))?;
-        let Some(port) = links.iter().find(|link| link.is_pair(other) && link.master.is_some()) else {
-            return Ok(false);
-        };
+
+        // The host also has the ports of other programs, such as those on Docker's bridges.
+        let bridge = links.iter().find(|link| Some(&link.name) == veth.port.bridge.as_ref()).map(|link| link.index);
+        let is_ours = |link: &Link| link.master.is_some() && (place != Place::Host || link.master == bridge);
+        let Some(port) = links.iter().find(|link| link.is_pair(other) && is_ours(link)) else { return Ok(false) };
 
         let failed = KernelError::netlink(format!("rename {} {place} to {}", port.name, veth.port.name));
         link::rename(self.netlink(&place)?, port.index, &veth.port.name).map_err(failed)?;
