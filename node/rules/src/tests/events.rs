@@ -85,6 +85,16 @@ impl Scene {
 }
 
 #[test]
+fn a_container_that_lacks_its_name_for_a_moment_has_not_stopped() {
+    let mut scene = Scene::new(false);
+    let placement = small_state().endpoints[&EndpointId(11)].placement.clone();
+    scene.edit(FAR, |of| *of = Endpoint { engine_id: Some("e".into()), placement, ..of.clone() });
+
+    assert_eq!(scene.edit(FAR, |of| of.name = "e".into()), "");
+    assert_eq!(scene.edit(FAR, |of| of.name = "x".into()), "container rename x, backend out x");
+}
+
+#[test]
 fn a_container_has_an_event_for_each_change() {
     let mut scene = Scene::new(false);
     assert_eq!(scene.edit(FAR, |of| of.aliases.push("a".into())), "");

@@ -165,6 +165,12 @@ impl KnownContainers {
         backend: Option<&Backend<'_>>,
         report: &mut Report<'_>,
     ) -> Option<KnownContainer> {
+        // When two containers swap their names, one of them has no name for a moment, and keeps running.
+        let endpoint = report.now.state.endpoints.get(&id).filter(|_| !report.now.stopped.contains(&id));
+        if endpoint.is_some_and(|endpoint| endpoint.is_placed() && !endpoint.is_named()) {
+            return None;
+        }
+
         let mut before = self.running.remove(&id);
         let after = backend.map(|backend| KnownContainer::of(report.now.state, backend));
 
