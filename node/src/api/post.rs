@@ -83,7 +83,7 @@ async fn to_post(daemon: &Daemon) -> Option<Post> {
 
     let failed_step = member.reconciler.status().borrow().failures.first().cloned();
     warnings.extend(failed_step.map(|step| Code::StepFails.of_error(format!("a step fails: {step}"))));
-    warnings.extend(of_tasks(&tasks::describe(daemon)));
+    warnings.extend(of_tasks(daemon, &tasks::describe(daemon)));
 
     let mut problems = limited(warnings);
     fit_to_firewall(&member, own_texts(&mut problems).collect()).await;

@@ -138,7 +138,7 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
 
         // Clients of earlier releases find the failing tasks themselves.
         response.warnings = response.problems.iter().map(v1::Problem::text).collect();
-        response.problems.extend(warnings::of_tasks(&response.tasks).map(Into::into));
+        response.problems.extend(warnings::of_tasks(daemon, &response.tasks).into_iter().map(Into::into));
         link_causes(&mut response.problems);
 
         let mut known_paths = paths::own(reach, &member.paths().as_ref().into());

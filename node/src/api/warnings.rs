@@ -204,11 +204,24 @@ pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item
 }
 
 /// Returns a warning for each failing task.
-pub(crate) fn of_tasks(tasks: &[v1::TaskStatus]) -> impl Iterator<Item = Warning> {
-    tasks.iter().filter(|task| task.state() == v1::TaskState::Failing).map(|task| {
-        let code = if WRITING_TASKS.contains(&&*task.name) { Code::WriteFails } else { Code::TaskFails };
-        code.of_error(format!("the background task {} fails: {}", task.name, task.last_error))
-    })
+pub(crate) fn of_tasks(daemon: &Daemon, tasks: &[v1::TaskStatus]) -> Vec<Warning> {
+    let has_engine = !daemon.engine.version().is_empty();
+    let failing = tasks.iter().filter(|task| task.state() == v1::TaskState::Failing);
+
+    failing.map(|task| of_task(task, has_engine)).collect()
+}
+
+/// Returns the warning about a failing task. `has_engine`: the daemon is connected to Docker.
+fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
+    let evidence = format!("the background task {} fails: {}", task.name, task.last_error);
+
+    match &*task.name {
+        "docker" if has_engine => Code::SyncFails.of_error(evidence),
+        "docker" => Code::EngineDown
+            .with(evidence, "run systemctl start docker on that host; if Docker runs, see pontoon doctor"),
+        name if WRITING_TASKS.contains(&name) => Code::WriteFails.of_error(evidence),
+        _ => Code::TaskFails.of_error(evidence),
+    }
 }
 
 /// Returns the warnings of this node's tasks that concern services.
@@ -316,6 +329,16 @@ mod tests {
         let warnings = of_this_host(&State::default(), &status);
         assert_eq!(warnings[0], "a note");
         assert!(warnings[1].contains("endpoint 7") && warnings[1].ends_with("permission denied"), "{warnings:?}");
+    }
+
+    #[test]
+    fn a_stopped_docker_has_its_own_code_and_cure() {
+        let task = v1::TaskStatus { name: "docker".to_owned(), ..v1::TaskStatus::default() };
+
+        let stopped = of_task(&task, false);
+        assert_eq!(stopped.code, Code::EngineDown);
+        assert!(stopped.cure.contains("systemctl start docker"), "{stopped:?}");
+        assert_eq!(of_task(&task, true).code, Code::SyncFails);
     }
 
     #[test]

@@ -93,6 +93,8 @@ codes! {
     NeighbourTable = "neighbour_table": "A neighbour table of the kernel is full",
     HostSetup = "host_setup": "This host needs attention",
     StepFails = "step_fails": "A change of the kernel fails",
+    EngineDown = "engine_down": "Docker does not answer",
+    SyncFails = "sync_fails": "The sync with Docker fails",
     WriteFails = "write_fails": "A background task cannot write",
     TaskFails = "task_fails": "A background task fails",
     Omitted = "omitted": "Other nodes have further warnings",
@@ -108,8 +110,11 @@ impl Code {
             Self::CertificateRejected => &[Self::CertificateEnds],
             // The other nodes run, so their restart or a recovery would be the wrong cure.
             Self::NoLeader | Self::NodeDown => &[Self::CertificateRejected],
-            Self::StateInMemory | Self::ReplicaStalled | Self::NoTable => &[Self::DiskFull],
-            Self::WriteFails => &[Self::StoreStopped, Self::DiskFull, Self::NoLeader, Self::ReplicaStalled],
+            Self::StateInMemory | Self::ReplicaStalled => &[Self::DiskFull],
+            Self::NoTable => &[Self::DiskFull, Self::NoLeader],
+            Self::WriteFails | Self::SyncFails => {
+                &[Self::StoreStopped, Self::DiskFull, Self::NoLeader, Self::ReplicaStalled]
+            }
             _ => &[],
         }
     }
@@ -264,7 +269,8 @@ mod tests {
 
     #[test]
     fn one_fault_shows_as_one_warning() {
-        let days: [&[Code]; 5] = [
+        let days: [&[Code]; 6] = [
+            &[Code::NoLeader, Code::NoTable, Code::SyncFails, Code::WriteFails],
             &[Code::NodeDown, Code::VoterSilent, Code::FragileMajority],
             &[Code::NodeSilent, Code::VoterSilent, Code::FragileMajority],
             &[Code::OldDataFolder, Code::VoterSilent, Code::FragileMajority],

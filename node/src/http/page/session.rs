@@ -156,7 +156,7 @@ impl Session {
 
         let (mut status, _) = status::describe(daemon, Some(&member), &answers);
         status.warnings = self.fit_to_firewall(&member, std::mem::take(&mut status.warnings)).await;
-        status.warnings.extend(warnings::of_tasks(&status.tasks).map(|warning| warning.text()));
+        status.warnings.extend(warnings::of_tasks(daemon, &status.tasks).into_iter().map(|warning| warning.text()));
 
         let fetch_gap = fetched.as_ref().map(|basis| basis.of(&basis.state(&member)).reason);
         let gap = match fetch_gap {
