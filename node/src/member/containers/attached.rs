@@ -3,19 +3,25 @@
 //!
 //! A node without a table, or beside an older node, writes plain commands. Such an endpoint never becomes a row.
 
+use std::time::Duration;
+
 use pontoon_rules::containers::table::{Answer, Event, with_free_ifnames};
+use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::block::GrantEndpoint;
 use pontoon_store::model::command::{Command, CreateEndpoint, OWNERS, Outcome};
 use pontoon_store::model::object::{Endpoint, Labels};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::workload::Workload;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 
 use super::HostTable;
 use crate::error::{DaemonError, unless_over};
 use crate::kernel;
 use crate::member::WRITE_DEADLINE;
+
+/// Maximum time for which an attach waits for the creation of the table.
+const CREATION_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl HostTable<'_> {
     /// Creates a pending endpoint, and returns it once the log has it. The collector ends the endpoint of a failed call.
@@ -31,8 +37,7 @@ impl HostTable<'_> {
         let propose =
             async |command| endpoint_of(member.propose_with_addresses(end, addresses, command, origin).await?);
 
-        let takes_row = self.exists() && member.replica().has_level(OWNERS);
-        if !takes_row {
+        if !self.takes_attached_rows().await {
             let endpoint = propose(Command::CreateEndpoint(request.clone())).await?;
             if !labels.is_empty() {
                 member.propose(Command::ReportWorkload(Workload::of(&endpoint, labels.clone(), false)), origin).await?;
@@ -58,6 +63,17 @@ impl HostTable<'_> {
                 return Ok(reported);
             }
         }
+    }
+
+    /// Returns whether a new endpoint becomes a row. A node that has just joined is about to create its table.
+    async fn takes_attached_rows(self) -> bool {
+        let has_level = self.member.replica().has_level(OWNERS);
+        let may_get_table = has_level && self.member.warnings.first(Code::NoTable).is_none();
+
+        if may_get_table {
+            let _ = timeout(CREATION_TIMEOUT, self.member.changes().wait_for(|_| self.exists())).await;
+        }
+        has_level && self.exists()
     }
 
     /// Records that the interfaces of a pending endpoint exist. Returns the endpoint once the log has it as active.
