@@ -108,7 +108,9 @@ impl ReverseConnections {
         }
 
         let answer = answered.map(|answered| match answered {
-            Ok(v1::NumberedAnswer { answer: Some(facts), response, .. }) => Ok(Answer { facts, response }),
+            Ok(v1::NumberedAnswer { answer: Some(mut facts), .. }) => {
+                Ok(Answer { response: facts.call_response.take(), facts })
+            }
             Ok(failed) => Err(Status::new(failed.code.into(), failed.message)),
             Err(_) => Err(Status::unavailable("the connection of the node behind NAT is broken")),
         });
@@ -120,7 +122,9 @@ impl ReverseConnections {
 pub(super) fn numbered(number: u64, result: Result<Answer, Status>) -> v1::NumberedAnswer {
     let empty = v1::NumberedAnswer { number, ..Default::default() };
     match result {
-        Ok(Answer { facts, response }) => v1::NumberedAnswer { answer: Some(facts), response, ..empty },
+        Ok(Answer { facts, response }) => {
+            v1::NumberedAnswer { answer: Some(v1::InquireResponse { call_response: response, ..facts }), ..empty }
+        }
         Err(status) => v1::NumberedAnswer { code: status.code().into(), message: status.message().into(), ..empty },
     }
 }
