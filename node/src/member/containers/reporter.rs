@@ -100,6 +100,14 @@ impl Reporter {
             networks.extend(table.holdings.keys().chain(replica.networks.keys()).chain(blocks));
         }
 
+        // A network that this node has never used needs no report, and so no write of the table.
+        networks.retain(|network| {
+            let key = (*network, self.member.node());
+            table.holdings.contains_key(network)
+                || replica.blocks.contains_key(&key)
+                || replica.engine_networks.contains_key(&key)
+        });
+
         self.index = replica.applied_index;
         self.table = table;
         networks
