@@ -35,7 +35,7 @@ pub(crate) fn endpoint(state: &State, endpoint: &Endpoint) -> v1::EndpointView {
     let node = state.nodes.get(&endpoint.node);
     let network = state.networks.get(&endpoint.network);
     v1::EndpointView {
-        endpoint: Some(v1::Endpoint { owner: v1::EndpointOwner::from(endpoint.owner()).into(), ..endpoint.into() }),
+        endpoint: Some(endpoint.into()),
         network_name: network.map(|network| network.name.clone()).unwrap_or_default(),
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
         vtep: node.map(|node| node.data_addr.to_string()).unwrap_or_default(),
