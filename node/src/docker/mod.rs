@@ -5,6 +5,7 @@
 //!
 //! - `sync`: loop that keeps the engine in sync with the cluster; `pontoon_rules::engine` decides
 //! - `revive`: containers that could not start without a majority
+//! - `unattended`: containers that end while the engine is away
 //! - `watcher`: follows the engine's events, and scans its networks and containers
 //! - `exits`: containers that end by themselves
 //! - `ignored`: settings of containers that have no effect
@@ -64,6 +65,7 @@ mod start;
 mod starter;
 mod stored;
 mod sync;
+mod unattended;
 mod watcher;
 mod wire;
 

@@ -30,6 +30,7 @@ use super::engine::{Engine, EngineError, ScanScope};
 use super::ipam::facts_now;
 use super::revive;
 use super::scan::Scan;
+use super::unattended::Unattended;
 use super::watcher::{DEBOUNCE, EngineWatcher, SCAN_INTERVAL};
 use crate::backoff::Backoff;
 use crate::error::DaemonError;
@@ -73,13 +74,21 @@ pub(crate) async fn run(sync: EngineSync) {
             return std::future::pending().await;
         }
 
+        let mut unattended = None;
         loop {
             sync.task.begin();
             let Err(error) = session(&sync).await;
 
+            let was_connected = !sync.facts.version().is_empty();
             sync.facts.set_version("");
             sync.member.warnings.set(Code::ContainerUnconnected, []);
             sync.member.reconciler.mark(Mark::Host);
+
+            match &mut unattended {
+                Some(known) if !was_connected => Unattended::stop_ended(known, &member).await,
+                _ => unattended = Some(Unattended::find(&member).await),
+            }
+
             sync.task.end(Err(error));
             sleep(RETRY_DELAY).await;
         }

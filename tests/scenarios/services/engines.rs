@@ -5,6 +5,8 @@ use std::fs;
 use std::net::IpAddr;
 
 use anyhow::{Context, Result, ensure};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use pontoon_tests::lab::dns::DnsClient;
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE};
 use pontoon_tests::wait_for;
@@ -188,6 +190,32 @@ fn a_healthy_backend_stays_ready_when_the_newest_engine_restarts_with_live_resto
         })?;
         cluster.cli(0).run("network create other --wait")?;
         has_state(cluster, 0, "w1", "starting")
+    })
+}
+
+#[test]
+fn a_backend_that_dies_while_its_engine_is_away_leaves_its_service() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        cluster.engine_mut(0).stop()?;
+        cluster.engine_mut(0).args_mut().push("--live-restore".into());
+        cluster.engine_mut(0).start()?;
+        cluster.cli(0).run("network create app --wait")?;
+
+        for name in ["w1", "w2"] {
+            run_on(cluster, 0, "app", name, "-l pontoon.service=web")?;
+            has_state(cluster, 0, name, "ready")?;
+        }
+        let process = Pid::from_raw(cluster.engine(0).docker("inspect -f {{.State.Pid}} w1")?.parse()?);
+
+        cluster.engine_mut(0).stop()?;
+        shows(cluster, 0, "status", |status| items(&status["problems"]).any(|found| found["code"] == "engine_down"))?;
+        kill(process, Signal::SIGKILL)?;
+        has_state(cluster, 0, "w1", "stopped")?;
+        has_state(cluster, 0, "w2", "ready")?;
+
+        cluster.engine_mut(0).start()?;
+        cluster.engine(0).docker("start w1")?;
+        has_state(cluster, 0, "w1", "ready")
     })
 }
 
