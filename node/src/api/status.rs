@@ -8,7 +8,7 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Check, Finding, Severity};
 use pontoon_rules::diagnosis::paths;
 use pontoon_rules::diagnosis::verdict::{self, Condition};
-use pontoon_rules::diagnosis::warnings::{Code, limited, link_causes};
+use pontoon_rules::diagnosis::warnings::{Code, limited, link_causes, link_other_ends};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
@@ -133,8 +133,12 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             warnings::of_cluster(member, reach, status, &outlook),
             warnings::of_own_host(daemon, member, reach, status),
         ];
-        response.problems = limited(own.concat());
-        response.problems.extend(warnings::of_others(&answers.others));
+        let own = own.concat();
+        let mut of_others = Vec::from_iter(warnings::of_others(&answers.others));
+        link_other_ends(&own, &mut of_others);
+
+        response.problems = limited(own);
+        response.problems.extend(of_others);
 
         // Clients of earlier releases find the failing tasks themselves.
         response.warnings = response.problems.iter().map(v1::Problem::text).collect();

@@ -223,9 +223,29 @@ pub fn link_causes(problems: &mut [Problem]) {
     }
 }
 
+/// Sets the cause of the broken paths of other nodes that this node has found too, from its own end.
+pub fn link_other_ends(own: &[Warning], of_others: &mut [Problem]) {
+    let code = Code::BrokenPath;
+    let is_unreached = |node: &str| own.iter().any(|warning| warning.code == code && warning.subject == node);
+
+    for problem in of_others.iter_mut().filter(|problem| problem.code == code.name() && is_unreached(&problem.node)) {
+        code.name().clone_into(&mut problem.cause);
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_broken_path_shows_from_one_end_only() {
+        let broken = || Code::BrokenPath.of_text("");
+        let on = |node: &str, warning: Warning| Problem { node: node.to_owned(), ..warning.into() };
+        let mut of_others = [on("h2", broken()), on("h3", broken()), on("h2", Code::Clock.of_text(""))];
+
+        link_other_ends(&[broken().about("h2")], &mut of_others);
+        assert_eq!(of_others.map(|problem| problem.cause), ["broken_path", "", ""]);
+    }
 
     #[test]
     fn a_consequence_hides_only_behind_a_cause_on_its_own_node() {
