@@ -104,7 +104,11 @@ fn of_applications(member: &Member, state: &State) -> Vec<Warning> {
     warnings.extend(coded(Code::MovableAddress, of_addresses.into_iter().map(|warning| warning.text)));
 
     let of_services = services::warnings(state, &member.local_endpoints.services.facts(), member.store().observes());
-    warnings.extend(coded(Code::Service, of_services.into_iter().map(|warning| warning.text)));
+    for warning in of_services {
+        // Without a service, the fault is in the label that should have declared one.
+        let code = if warning.service.is_some() { Code::Service } else { Code::ContainerLabel };
+        warnings.push(code.of_text(warning.text));
+    }
     warnings
 }
 
