@@ -31,6 +31,8 @@ pub(super) struct PassState<K> {
     names: KernelNames,
     /// Inputs of the latest complete pass, even if some steps failed: failed steps have their own backoff.
     inputs: Inputs,
+    /// Inputs that have differed in the latest comparison. The pass that follows at once need not derive them again.
+    compared: Option<Inputs>,
     /// False before the first pass, and if the latest pass returned an error.
     pub(super) is_current: bool,
     /// Objects of `inputs` that no pass has created or found in place.
@@ -62,6 +64,7 @@ impl<K: Kernel> PassState<K> {
             kernel,
             names,
             inputs: Inputs::default(),
+            compared: None,
             is_current: false,
             unsettled: BTreeSet::new(),
             marks: BTreeSet::new(),
@@ -91,8 +94,10 @@ impl<K: Kernel> PassState<K> {
 
         let Some(inputs) = self.derive_inputs(source, me, &self.status.facts) else { return Difference::Objects };
         let difference = inputs.change_since(&self.inputs);
-        if difference == Difference::None {
-            self.set_reconciled(inputs.index());
+        match difference {
+            Difference::None => self.set_reconciled(inputs.index()),
+            Difference::Objects => self.compared = Some(inputs),
+            Difference::IdleRules => {}
         }
         difference
     }
@@ -149,6 +154,8 @@ impl<K: Kernel> PassState<K> {
     }
 
     fn try_pass(&mut self, source: &impl StateSource, is_requested: bool, now: Instant) -> Answer {
+        let compared = self.compared.take();
+
         // A node without an entry in the state keeps its kernel configuration. Losing the store, or the removal of the
         // node, must not cut running containers off. `pontoon leave` removes the configuration.
         let me = source.node().ok_or(PassError::NoMember)?;
@@ -157,14 +164,17 @@ impl<K: Kernel> PassState<K> {
 
         let marks = mem::take(&mut self.marks);
         let has_moved = self.vtep.replace(vtep) != Some(vtep);
-        let mut facts = if has_moved || marks.contains(&Mark::Host) || marks.contains(&Mark::Everything) {
+        let is_host_marked = marks.contains(&Mark::Host) || marks.contains(&Mark::Everything);
+        let mut facts = if has_moved || is_host_marked {
             self.kernel.facts(Some(vtep)).map_err(read_error)?
         } else {
             self.status.facts.clone()
         };
         facts.awaits_engine &= !source.has_engine_answered();
 
-        let inputs = self.derive_inputs(source, me, &facts).ok_or(PassError::NoMember)?;
+        // The mark of the host can stand for a change that is newer than the comparison.
+        let compared = compared.filter(|_| !is_host_marked && facts == self.status.facts);
+        let inputs = compared.or_else(|| self.derive_inputs(source, me, &facts)).ok_or(PassError::NoMember)?;
         let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(read_error)?;
         let switches = inputs.changed_ipv6_switches(&plan.observed);
         if !switches.is_empty() {

@@ -9,12 +9,16 @@ use pontoon_model::state::State;
 /// Returns the endpoints of a node that have an interface: running containers, and the next spare on each of their
 /// networks.
 pub(crate) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-    let running = state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up());
-    let next_spares = local_networks(state, node)
-        .filter_map(move |network| state.spares(network.id, node).next())
-        .filter(move |spare| has_port(state, spare.network, node));
+    let (running, mut spares): (Vec<_>, Vec<_>) = state.endpoints_of_node(node).partition(|endpoint| endpoint.is_up());
 
-    running.chain(next_spares)
+    // The sort is stable, so the next spare of each network stays.
+    spares.retain(|endpoint| endpoint.is_spare());
+    spares.sort_by_key(|spare| spare.network);
+    spares.dedup_by_key(|spare| spare.network);
+
+    let is_local = |network: NetworkId| running.iter().any(|endpoint| endpoint.network == network);
+    spares.retain(|spare| is_local(spare.network) && has_port(state, spare.network, node));
+    running.into_iter().chain(spares)
 }
 
 /// Returns the networks on which a node has an interface of a container.

@@ -1,9 +1,10 @@
 //! Gives running containers a lost network back, and tells the status about those that stay without.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pontoon_rules::containers::seen::SeenEngine;
+use pontoon_rules::containers::seen::{Observation, SeenEngine};
 use pontoon_rules::containers::table::Start;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::{Unconnected, unconnected};
@@ -33,6 +34,8 @@ pub(super) struct Suspects {
     /// Runs of containers that have had a network, or whose missing network is not Pontoon's. A busy loop can miss the
     /// stop between two runs.
     cleared: Runs,
+    /// The latest observation in which each running container was cleared.
+    without_doubt: Weak<Observation>,
     sidecars: Sidecars,
 }
 
@@ -61,7 +64,7 @@ impl Suspects {
         found.retain(|_, lost| !is_displaced(member, &lost.container_id));
         self.lost.retain(|endpoint, _| found.contains_key(endpoint));
 
-        let mut remaining = self.without_any_network(engine, seen, &scan.runs).await;
+        let mut remaining = self.without_any_network(engine, scan).await;
         remaining.extend(self.sidecars.unconnected(engine, seen).await);
 
         for (endpoint, lost) in found {
@@ -79,7 +82,15 @@ impl Suspects {
 
     /// Returns the containers that have started without the network of their creation. A user who disconnects a running
     /// container knows what the container lacks.
-    async fn without_any_network(&mut self, engine: &Engine, seen: &SeenEngine, runs: &Runs) -> Vec<Unconnected> {
+    async fn without_any_network(&mut self, engine: &Engine, scan: &Scan) -> Vec<Unconnected> {
+        let Scan { observed, runs, .. } = scan;
+        let seen = &observed.seen;
+
+        // Most passes follow a change of the view, and have the same scan.
+        if self.without_doubt.ptr_eq(&Arc::downgrade(observed)) {
+            return Vec::new();
+        }
+
         let cleared_before = std::mem::take(&mut self.cleared);
         let mut found = Vec::new();
 
@@ -93,6 +104,10 @@ impl Suspects {
                 }
             }
             self.cleared.insert(container.id.clone(), run);
+        }
+
+        if self.cleared.len() == seen.containers.iter().filter(|container| !container.idle).count() {
+            self.without_doubt = Arc::downgrade(observed);
         }
         found
     }

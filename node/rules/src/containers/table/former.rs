@@ -27,7 +27,7 @@ impl Step<'_> {
         for row in self.holding.rows().filter(|row| row.endpoint.owner() == Owner::Engine) {
             // An address leads to one row only, even while Compose has two containers for one name.
             let own = released.remove(lasting_name(&row.endpoint.name)).unwrap_or_default();
-            let former_addresses = self.most_needed(&row.endpoint, &own);
+            let former_addresses = if own.is_empty() { Vec::new() } else { self.most_needed(&row.endpoint, &own) };
 
             if former_addresses != row.endpoint.former_addresses {
                 changed.push(Row { endpoint: Endpoint { former_addresses, ..row.endpoint.clone() }, ..row.clone() });
