@@ -21,6 +21,8 @@ mod cut_off;
 mod details;
 mod health;
 mod leaving;
+#[doc(hidden)]
+pub mod networks;
 mod recreation;
 mod removal;
 mod requests;
@@ -35,11 +37,13 @@ pub use details::detail_changes;
 pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Amendment, Creation, DISCOVER_OPTION, original_prefixes};
-pub use removal::{Removal, absence, has_containers_of, is_of_compose, is_of_older_compose, survives_prune};
+pub use removal::{
+    Removal, absence, has_containers_of, is_named_by_container, is_of_compose, is_of_older_compose, survives_prune,
+};
 pub use requests::{Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name};
 pub use requests::{is_idle, is_kept_elsewhere, kept_address, name_decides};
 pub(crate) use stopped::stop_time;
-pub use twins::{is_placeholder, placeholder_of, stands_for, withheld};
+pub use twins::{is_placeholder, named_networks, placeholder_of, stands_for, withheld};
 pub use unconnected::{Unconnected, unconnected};
 
 #[doc(hidden)]

@@ -159,13 +159,13 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             warnings: response.problems.iter().filter(|problem| problem.cause.is_empty()).count(),
         };
         cluster_view::own_obstacle(member, &reach.place)
-            .unwrap_or_else(|| most_urgent(daemon, member, verdict::verdict(reach, &condition)))
+            .unwrap_or_else(|| most_urgent(daemon, member, state, verdict::verdict(reach, &condition)))
     })
 }
 
 /// Returns the first of: a failure, a missing plugin socket, a network that Docker has created and the cluster refuses,
 /// a container without its network, a host with the cluster from before a recovery, and any other verdict.
-fn most_urgent(daemon: &Daemon, member: &Member, verdict: Finding) -> Finding {
+fn most_urgent(daemon: &Daemon, member: &Member, state: &State, verdict: Finding) -> Finding {
     if verdict.level == Severity::Failure {
         return verdict;
     }
@@ -177,8 +177,8 @@ fn most_urgent(daemon: &Daemon, member: &Member, verdict: Finding) -> Finding {
                     with systemctl restart pontoond-docker.socket pontoond";
         return Finding::failure(Check::Status, evidence, cure);
     }
-    if let Some(refused) = member.local_endpoints.refused_networks.lock().values().next() {
-        return Finding::failure(Check::Status, refused.error.message.clone(), refused.error.hint.clone());
+    if let Some(refusal) = member.table().network_rows().refusals(state).next() {
+        return Finding::failure(Check::Status, refusal.message.clone(), refusal.hint.clone());
     }
     if let Some(lost) = member.warnings.first(Code::ContainerUnconnected) {
         return Finding::failure(Check::Status, lost.evidence, lost.cure);

@@ -8,6 +8,8 @@ use pontoon_rules::containers::{single, takeover, volumes};
 use pontoon_rules::diagnosis::doctor::{self, Finding, Severity, narrow_paths, overflow};
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
+use pontoon_rules::engine::named_networks;
+use pontoon_rules::engine::networks::NetworkContext;
 use pontoon_rules::features::{discovery, movable, policy, services};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState};
@@ -152,10 +154,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     let table = member.table().current();
     warnings.extend(coded(Code::Takeover, takeover::warnings(state, member.node(), &table)));
     warnings.extend(member.warnings.all());
-    for refused in member.local_endpoints.refused_networks.lock().values() {
-        warnings.push(Code::NetworkRefused.with(&refused.error.message, &refused.error.hint));
-    }
-    warnings.extend(coded(Code::NetworkMissing, daemon.engine.networks.vacancy_warnings(state, member.node())));
+    warnings.extend(of_engine_networks(member, state));
     warnings.extend(coded(Code::DiscoverySocket, crate::discovery::local::warnings(daemon, member, state)));
 
     let facts = member.local_endpoints.services.facts();
@@ -165,6 +164,15 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(found(Code::NeighbourTable, overflows.iter().filter_map(overflow)));
     warnings.extend(coded(Code::HostSetup, of_this_host(state, &member.reconciler.status().borrow())));
     warnings
+}
+
+/// Returns the warnings about the networks of this host's engine.
+fn of_engine_networks(member: &Member, state: &State) -> Vec<Warning> {
+    let networks = member.table().network_rows();
+    let context = NetworkContext { view: state, me: member.node(), now: wall_clock() };
+
+    let refused = networks.refusals(state).map(|refusal| Code::NetworkRefused.with(&refusal.message, &refusal.hint));
+    refused.chain(coded(Code::NetworkMissing, networks.vacancy_warnings(context))).collect()
 }
 
 /// Returns the warnings from this node's tests of the other hosts.
@@ -305,7 +313,7 @@ fn of_this_host(state: &State, status: &DataPlaneStatus) -> Vec<String> {
 /// Returns a warning about networks whose MTU is too large for a node's underlay.
 fn small_mtu(node: &Node, state: &State) -> Option<Warning> {
     let underlay = node.underlay_mtu?;
-    let networks = state.networks.values().filter(|network| network.mtu + state.overhead_of(network) > underlay);
+    let networks = named_networks(state).filter(|network| network.mtu + state.overhead_of(network) > underlay);
     let overhead = networks.clone().map(|network| state.overhead_of(network)).max()?;
 
     let networks: Vec<String> = networks.map(|network| format!("{} (MTU {})", network.name, network.mtu)).collect();

@@ -10,7 +10,7 @@ use pontoon_rules::features::policy::needs_rules;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::object::Endpoint;
-use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::rejection::{Reason, Rejection};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 use tracing::warn;
@@ -58,8 +58,7 @@ pub(super) async fn create_endpoint(daemon: &Daemon, request: wire::CreateEndpoi
 /// Starts the endpoint and its interface. Returns the answer with the settings that the driver has chosen.
 async fn make_endpoint(daemon: &Daemon, member: &Member, request: wire::CreateEndpoint) -> Result<Value, DaemonError> {
     let wire::CreateEndpoint { network_id, endpoint_id, interface, options } = request;
-    let network =
-        network_of_engine(daemon, member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
+    let network = network_of_engine(member, &network_id).await.ok_or_else(|| unknown_network(member, &network_id))?.id;
 
     let addresses = [&interface.address, &interface.address_ipv6].into_iter().filter(|address| !address.is_empty());
     let requested = addresses.map(|address| parse_address(address)).collect::<Result<Vec<IpAddr>, _>>()?;
@@ -103,8 +102,8 @@ fn switches_ipv6_off(sysctls: Option<&Value>) -> bool {
 
 /// Returns the error for an engine's network that is no copy: the refusal of the network, if the sync loop has one.
 fn unknown_network(member: &Member, id: &str) -> DaemonError {
-    if let Some(refused) = member.local_endpoints.refused_networks.lock().get(id) {
-        return refused.error.clone();
+    if let Some(refusal) = member.table().network_rows().refusal(&member.view(), id) {
+        return Rejection::from(refusal).into();
     }
 
     let message = format!("this cluster has no network with the engine's id {}", Endpoint::short_id(id));

@@ -11,6 +11,7 @@ use ipnet::IpNet;
 use pontoon_proto::v1::RunningEngine;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::dataplane::observed::{ENGINE_NETWORK, HostFacts};
+use pontoon_rules::engine::networks::listed_subnets;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::object::HostRoute;
 use pontoon_store::model::state::State;
@@ -67,7 +68,7 @@ pub(crate) fn describe(engine: &EngineFacts, member: &Member, facts: &mut HostFa
 }
 
 fn of_other_drivers(networks: &[SeenNetwork]) -> BTreeSet<IpNet> {
-    networks.iter().filter(|network| !network.ours).flat_map(subnets_of).collect()
+    networks.iter().filter(|network| !network.ours).flat_map(listed_subnets).collect()
 }
 
 /// Returns the subnets of Pontoon's networks that the cluster lacks, and that stay because they have containers.
@@ -76,12 +77,5 @@ fn of_earlier_clusters(state: &State, seen: &SeenEngine) -> BTreeSet<IpNet> {
     let used: BTreeSet<&String> = attachments.map(|attachment| &attachment.network).collect();
 
     let networks = seen.networks.iter().filter(|network| network.ours && used.contains(&network.id));
-    networks.flat_map(subnets_of).filter(|subnet| state.network_with_subnet(*subnet).is_none()).collect()
-}
-
-fn subnets_of(network: &SeenNetwork) -> impl Iterator<Item = IpNet> {
-    let subnets = network.written.subnets.iter().flat_map(|written| written.subnet.parse::<IpNet>());
-
-    // The IPAM driver `null` lists 0.0.0.0/0.
-    subnets.filter(|subnet| !subnet.addr().is_unspecified()).map(|subnet| subnet.trunc())
+    networks.flat_map(listed_subnets).filter(|subnet| state.network_with_subnet(*subnet).is_none()).collect()
 }

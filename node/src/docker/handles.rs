@@ -5,15 +5,13 @@
 //! network.
 
 use std::net::{Ipv4Addr, Ipv6Addr};
-use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_store::model::id::NetworkId;
+use pontoon_rules::engine::named_networks;
+use pontoon_rules::engine::networks::{NetworkEvent, PoolSource};
 use pontoon_store::model::object::Family;
 use pontoon_store::model::rejection::Reason;
-use tokio::time::timeout;
 
-use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
 
@@ -25,19 +23,16 @@ const FIRST_V6: Ipv6Addr = Ipv6Addr::new(0x100, 0, 0, 0, 0, 0, 0, 0);
 const HOST_BITS: u8 = 8;
 /// Number of possible handles of a family: the subnets with [`HOST_BITS`] in a /5 of IPv4.
 const HANDLE_COUNT: u32 = 1 << 19;
-/// Maximum time for the sync loop to find the network of a handle.
-const NAME_TIMEOUT: Duration = Duration::from_secs(6);
 /// Cure for a handle without a network. Compose would drop the aliases of containers that survive their network.
 const CURE: &str = "run docker compose down, or docker network rm; then create the network with its old name and settings, \
                     or wait until pontoon status shows a leader";
 
 /// Returns a new handle; `None` if the engine has all networks of the cluster, so that it creates a new network.
-pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option<IpNet> {
-    let state = member.view();
-    let mut named = state.networks.values().filter(|network| !network.provisional);
-    if !member.table().exists()
-        || named.all(|network| daemon.engine.networks.has_copy(&state, member.node(), network.id))
-    {
+pub(super) async fn create(member: &Member, family: Family) -> Option<IpNet> {
+    let has_all_networks = member
+        .table()
+        .networks(|rows, context| named_networks(context.view).all(|network| rows.has_copy(context, network.id)));
+    if has_all_networks || !member.table().exists() {
         return None;
     }
 
@@ -49,36 +44,21 @@ pub(super) fn create(daemon: &Daemon, member: &Member, family: Family) -> Option
         }
     };
 
-    daemon.engine.networks.handles.lock().insert(handle);
+    member.table().record_network(NetworkEvent::Offered(handle, PoolSource::Handle)).await;
     Some(handle)
 }
 
 /// Returns whether a pool is a handle.
-pub(super) fn contains(daemon: &Daemon, member: &Member, pool: IpNet) -> bool {
-    network(member, pool).is_some() || daemon.engine.networks.handles.lock().contains(&pool)
+pub(super) fn is_handle(pool: IpNet) -> bool {
+    let range = match pool {
+        IpNet::V4(_) => IpNet::new_assert(FIRST_V4.into(), 5),
+        IpNet::V6(_) => IpNet::new_assert(FIRST_V6.into(), 64),
+    };
+    range.contains(&pool)
 }
 
-/// Returns the network that a handle stands for.
-pub(super) fn network(member: &Member, handle: IpNet) -> Option<NetworkId> {
-    member.table().get()?.network_with_handle(handle.addr())
-}
-
-/// Returns the network that a handle stands for. The engine can start a container before it has told the name.
-pub(super) async fn wait_network(daemon: &Daemon, member: &Member, handle: IpNet) -> Result<NetworkId, DaemonError> {
-    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| network(member, handle).is_some())).await;
-
-    network(member, handle).ok_or_else(|| no_network(daemon, member, handle))
-}
-
-/// Returns the error for a handle without a network: the refusal of the engine's network, if the sync loop has one.
-fn no_network(daemon: &Daemon, member: &Member, handle: IpNet) -> DaemonError {
-    let requests = daemon.engine.networks.requests.lock().clone();
-    if let Some((copy, _)) = requests.iter().find(|(_, request)| request.handles.contains(&handle.addr()))
-        && let Some(refused) = member.local_endpoints.refused_networks.lock().get(copy)
-    {
-        return refused.error.clone();
-    }
-
+/// Returns the error for a handle without a network.
+pub(super) fn no_network() -> DaemonError {
     let message = "Docker has created this network without a majority, which a new name or new settings need";
     DaemonError::new(Reason::NetworkNotFound, message, CURE)
 }

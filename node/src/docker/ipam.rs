@@ -1,7 +1,7 @@
 //! IPAM half of the driver: subnets and addresses.
 //!
-//! The id of a pool is its subnet. A subnet belongs to a single network of the cluster, and engines pass the subnet to
-//! both halves of the driver.
+//! The id of a pool is its subnet, because an engine keeps nothing else across its restart. The rows of the engine's
+//! networks tell the [meaning](PoolMeaning) of a pool.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -11,14 +11,15 @@ use pontoon_proto::ShellCommand;
 use pontoon_rules::containers::table::Event;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
-use pontoon_rules::engine::{is_name, stands_for};
+use pontoon_rules::engine::is_name;
+use pontoon_rules::engine::networks::{NetworkAnswer, NetworkEvent, PoolMeaning, PoolSource};
 use pontoon_store::model::command::{ClaimSubnet, Command, Outcome};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, Network};
 use pontoon_store::model::pools::is_size;
-use pontoon_store::model::rejection::Reason;
+use pontoon_store::model::rejection::{Reason, Rejection};
 use serde_json::{Value, json};
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::start::Starting;
@@ -29,7 +30,6 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::kernel::route_watch::RouteWatch;
 use crate::member::Member;
-use crate::member::endpoints::refused::refusal_of;
 use crate::member::monitors::report;
 
 /// Option with the purpose of a requested address.
@@ -41,8 +41,8 @@ const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 /// Maximum time from another engine's claim of a subnet to the creation of its network.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
-/// network.
-const NAME_TIMEOUT: Duration = Duration::from_secs(4);
+/// network, but the sync loop may first have to give up a write.
+pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the subnet of a known network, or claims a subnet for a new network.
 pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
@@ -72,14 +72,14 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
     let is_automatic = cidr.is_none_or(is_size);
     if daemon.engine.quorum.is_lost()
         && is_automatic
-        && let Some(handle) = handles::create(daemon, &member, family)
+        && let Some(handle) = handles::create(&member, family).await
     {
         return Ok(handle);
     }
 
     match claim(daemon, &member, ClaimSubnet { node: member.node(), family, cidr, ip_range }).await {
         Err(error) if error.is_unwritten() => {
-            if is_automatic && let Some(handle) = handles::create(daemon, &member, family) {
+            if is_automatic && let Some(handle) = handles::create(&member, family).await {
                 daemon.engine.quorum.mark_lost();
                 return Ok(handle);
             }
@@ -98,14 +98,15 @@ fn optional_cidr(text: &str) -> Result<Option<IpNet>, DaemonError> {
 
 /// Returns whether the engine gets a requested subnet without a write.
 fn needs_no_claim(daemon: &Daemon, member: &Member, cidr: IpNet) -> bool {
-    // A restarted engine requests its existing subnets again.
+    // A restarted engine requests its subnets again, before its API answers.
+    let is_repeated = daemon.engine.version().is_empty() && member.table().network_rows().has_pool(cidr);
     let has_network = member.view().network_with_subnet(cidr).is_some();
-    if has_network || handles::contains(daemon, member, cidr) {
+    if is_repeated || has_network || matches!(meaning(member, cidr), PoolMeaning::Network(_)) {
         return true;
     }
 
     // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
-    daemon.engine.networks.creating(cidr).is_some()
+    member.table().network_rows().ordered_with(cidr).is_some()
 }
 
 /// Claims a subnet through the log. Also succeeds if another engine creates a network with the requested subnet.
@@ -118,7 +119,8 @@ async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<
     match member.propose(Command::ClaimSubnet(wanted), None).await {
         Ok(Outcome::Claim(claim)) => {
             // The cluster has chosen the subnet if the request names none, or only a size, such as `0.0.0.0/26`.
-            daemon.engine.networks.set_chosen(claim.cidr, cidr.is_none_or(is_size));
+            let source = if cidr.is_none_or(is_size) { PoolSource::Chosen } else { PoolSource::Given };
+            member.table().record_network(NetworkEvent::Offered(claim.cidr, source)).await;
             Ok(claim.cidr)
         }
         Ok(other) => Err(DaemonError::unexpected(&other)),
@@ -239,15 +241,8 @@ pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Resul
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let cidr = parse_cidr(&request.pool_id)?;
 
-    daemon.engine.networks.handles.lock().remove(&cidr);
-
-    // The engine can release the subnet of a removed network after a successor has claimed the same subnet.
-    if daemon.engine.networks.end_use(cidr) && !daemon.engine.version().is_empty() {
-        return Ok(());
-    }
-
-    daemon.engine.networks.set_chosen(cidr, false);
-    if member.view().network_with_subnet(cidr).is_some() {
+    let answer = member.table().record_network(NetworkEvent::Released(cidr)).await;
+    if answer == NetworkAnswer::Done || member.view().network_with_subnet(cidr).is_some() {
         return Ok(());
     }
 
@@ -256,74 +251,75 @@ pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Resul
     Ok(())
 }
 
-/// Owner of a pool.
-enum Owner {
-    Network(NetworkId),
-    /// A network that an engine is still creating.
-    Claim,
-}
-
-/// Returns the owner of a pool in the local state.
-fn owner_of(member: &Member, cidr: IpNet) -> Option<Owner> {
-    let state = member.view();
-    if let Some(network) = state.network_with_subnet(cidr) {
-        return Some(Owner::Network(network.id));
+/// Returns the owner of a pool.
+fn meaning(member: &Member, pool: IpNet) -> PoolMeaning {
+    let meaning = member.table().networks(|rows, context| rows.meaning(context, pool));
+    if meaning != PoolMeaning::Unknown {
+        return meaning;
     }
-    state.claims.contains_key(&cidr).then_some(Owner::Claim)
+
+    // After an upgrade, the engine can start before its first list.
+    member.table().current().network_with_handle(pool.addr()).map_or(meaning, PoolMeaning::Network)
 }
 
 /// Returns an address for an engine: the gateway, an address reserved for a name, or an address for an endpoint.
 pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Result<Value, DaemonError> {
     let member = daemon.member()?;
-    let mut cidr = parse_cidr(&request.pool_id)?;
+    let pool = parse_cidr(&request.pool_id)?;
     let wanted = if request.address.is_empty() {
         None
     } else {
         // A network can have an IPv4 and an IPv6 subnet. The address must be in the requested subnet.
-        Some(inside(cidr, parse_address(&request.address)?)?)
-    };
-    let is_gateway = request.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY);
-
-    let owner = match owner_of(&member, cidr) {
-        Some(owner) => Some(owner),
-        None if !handles::contains(daemon, &member, cidr) => {
-            // The local state may be behind the log.
-            member.refresh().await?;
-            owner_of(&member, cidr)
-        }
-        // The pool is a handle. The engine requests the gateway before the sync loop can find the handle's network.
-        None if is_gateway => Some(Owner::Claim),
-        None => Some(Owner::Network(handles::wait_network(daemon, &member, cidr).await?)),
+        Some(inside(pool, parse_address(&request.address)?)?)
     };
 
-    let address = match owner {
-        None => return Err(no_pool(cidr)),
-        Some(Owner::Network(id)) if is_gateway => gateway(&member, id, cidr, wanted)?,
-        Some(Owner::Network(id)) => {
+    // The local state may be behind the log.
+    if meaning(&member, pool) == PoolMeaning::Unknown {
+        member.refresh().await?;
+    }
+
+    if request.options.get(ADDRESS_TYPE).is_some_and(|kind| kind == GATEWAY) {
+        return Ok(address_in(pool, gateway(&member, pool, wanted)?));
+    }
+
+    // No container gets an address before the name is final, because another network may get the name first.
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
+
+    match (meaning(&member, pool), wanted) {
+        (PoolMeaning::Network(network), _) => {
             let name = request.options.get(CONTAINER_NAME).map(String::as_str).filter(|name| is_name(name));
-            let network = wait_named(&member, id).await?;
-            let family = Family::of(cidr.addr());
+            let family = Family::of(pool.addr());
 
-            // The pool may be a handle or the subnet of a placeholder. The answer needs the network's real subnet.
-            cidr = subnet_of(&member, network, family).ok_or_else(|| no_pool(cidr))?;
-
-            Starting { daemon, member: &member, network }.address(family, wanted, name).await?
+            // The pool may be false. The answer needs the network's real subnet.
+            let subnet = subnet_of(&member, network, family).ok_or_else(|| no_pool(pool))?;
+            let address = Starting { daemon, member: &member, network }.address(family, wanted, name).await?;
+            Ok(address_in(subnet, address))
         }
-        // Only a container needs any address. No request of the network driver has made the claim a network.
-        Some(Owner::Claim) if wanted.is_none() && !is_gateway => {
+        // The engine reserves an auxiliary address. The creation of the network records it, and no endpoint gets it.
+        (PoolMeaning::Offered | PoolMeaning::Stranded, Some(wanted)) => Ok(address_in(pool, wanted)),
+        (meaning, _) => Err(no_address(pool, meaning)),
+    }
+}
+
+/// Returns the reason why a container gets no address of a pool.
+fn no_address(pool: IpNet, meaning: PoolMeaning) -> DaemonError {
+    match meaning {
+        PoolMeaning::Refused(refusal) => Rejection::from(&refusal).into(),
+        PoolMeaning::Unnamed if handles::is_handle(pool) => handles::no_network(),
+        PoolMeaning::Unnamed => {
+            let seconds = NAME_TIMEOUT.as_secs();
+            let message = format!("the cluster has not learnt the name of this new network within {seconds} s");
+            let hint = "run pontoon status to see whether pontoond reaches the engine and the leader";
+            DaemonError::new(Reason::NetworkProvisional, message, hint)
+        }
+        // No request of the network driver has made the pool a network.
+        PoolMeaning::Offered => {
             let message =
-                format!("the network with the subnet {cidr} has the IPAM driver {DRIVER}, but another network driver");
-            return Err(DaemonError::new(Reason::NetworkNotFound, message, both_drivers("")));
+                format!("the network with the subnet {pool} has the IPAM driver {DRIVER}, but another network driver");
+            DaemonError::new(Reason::NetworkNotFound, message, both_drivers(""))
         }
-        // The engine is still creating the network, so there is nothing to record here. The creation of the network
-        // also reserves this address.
-        Some(Owner::Claim) => match wanted {
-            Some(wanted) => wanted,
-            None => first_host(cidr)?,
-        },
-    };
-
-    Ok(address_in(cidr, address))
+        PoolMeaning::Network(_) | PoolMeaning::Stranded | PoolMeaning::Unknown => no_pool(pool),
+    }
 }
 
 fn subnet_of(member: &Member, network: NetworkId, family: Family) -> Option<IpNet> {
@@ -360,11 +356,19 @@ fn inside(cidr: IpNet, wanted: IpAddr) -> Result<IpAddr, DaemonError> {
     Err(DaemonError::new(Reason::InvalidAddress, message, format!("use a host address of {cidr}")))
 }
 
-/// Returns the gateway of an existing subnet, or an error if the request names another gateway.
-fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) -> Result<IpAddr, DaemonError> {
+/// Returns the gateway of a pool, or an error if the request names another gateway than the pool's network has.
+fn gateway(member: &Member, pool: IpNet, wanted: Option<IpAddr>) -> Result<IpAddr, DaemonError> {
+    if meaning(member, pool) == PoolMeaning::Unknown {
+        return Err(no_pool(pool));
+    }
+
+    // A false pool has nothing to do with the network that has its subnet.
+    let is_false = member.table().networks(|rows, context| rows.with_false_pool(context, pool).is_some());
     let state = member.view();
-    let network = state.networks.get(&id).ok_or_else(|| no_pool(cidr))?;
-    let subnet = network.subnets.iter().find(|subnet| subnet.cidr == cidr).ok_or_else(|| no_pool(cidr))?;
+    let Some(network) = state.network_with_subnet(pool).filter(|_| !is_false) else {
+        return wanted.map_or_else(|| first_host(pool), Ok);
+    };
+    let subnet = network.subnets.iter().find(|subnet| subnet.cidr == pool).ok_or_else(|| no_pool(pool))?;
 
     match wanted {
         Some(wanted) if wanted != subnet.gateway => {
@@ -378,45 +382,6 @@ fn gateway(member: &Member, id: NetworkId, cidr: IpNet, wanted: Option<IpAddr>) 
     }
 }
 
-/// Waits until a network has its final name. Until then no endpoint gets an address, because another network may get
-/// the name first. Returns the network, or the equal network that got the name.
-pub(super) async fn wait_named(member: &Member, network: NetworkId) -> Result<NetworkId, DaemonError> {
-    let end = Instant::now() + NAME_TIMEOUT;
-    let mut applied = member.changes();
-
-    loop {
-        if let Some(named) = named_network(member, network)? {
-            return Ok(named);
-        }
-
-        if timeout_at(end, applied.changed()).await.is_err() {
-            if let Some(refusal) = refusal_of(&member.local_endpoints.refused_networks.lock(), network) {
-                return Err(refusal);
-            }
-
-            let message = format!(
-                "the engine has not reported the name of network {network} within {} s",
-                NAME_TIMEOUT.as_secs()
-            );
-            let hint = "run pontoon status to see whether pontoond reaches the engine";
-            return Err(DaemonError::new(Reason::NetworkProvisional, message, hint));
-        }
-    }
-}
-
-/// Returns the network if its name is final, or the network that a placeholder stands for. `None`: no name yet.
-fn named_network(member: &Member, id: NetworkId) -> Result<Option<NetworkId>, DaemonError> {
-    let state = member.view();
-    let Some(network) = state.networks.get(&id) else {
-        let message = "the network was removed: another network has the same name, or the engine did not complete the \
-                       creation";
-        let hint = "try again: the other network may be ready now";
-        return Err(DaemonError::new(Reason::NetworkNotFound, message, hint));
-    };
-
-    if network.provisional { Ok(stands_for(&state, network).map(|named| named.id)) } else { Ok(Some(network.id)) }
-}
-
 /// Releases an address that has no endpoint yet. The address of an endpoint stays leased: the engine also sends this
 /// request after another container failed to get the address.
 pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Result<(), DaemonError> {
@@ -428,20 +393,8 @@ pub(super) async fn release_address(daemon: &Daemon, request: PoolAddress) -> Re
 
     let cidr = parse_cidr(&request.pool_id)?;
     let address = parse_address(&request.address)?;
-    let Some(network) = network_of_pool(&member, cidr) else { return Ok(()) };
+    let PoolMeaning::Network(network) = meaning(&member, cidr) else { return Ok(()) };
 
     member.table().record(network, Event::Declined(address)).await?;
     Ok(())
-}
-
-/// Returns the network that gives out the addresses of a pool; `None` if no network with a final name does.
-fn network_of_pool(member: &Member, cidr: IpNet) -> Option<NetworkId> {
-    if let Some(network) = handles::network(member, cidr) {
-        return Some(network);
-    }
-
-    let state = member.view();
-    let network = state.network_with_subnet(cidr)?;
-    let network = stands_for(&state, network).unwrap_or(network);
-    (!network.provisional).then_some(network.id)
 }

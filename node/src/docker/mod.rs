@@ -19,7 +19,7 @@
 //! - `plugin`: plugin socket
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
 //! - `identity`: names and labels of a container before it runs
-//! - `handles`: pools for a network that Compose creates again without a majority
+//! - `handles`: pools that the host chooses without a majority
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
 //! - `driver`: checks and parsers that the driver's calls share

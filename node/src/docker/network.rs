@@ -1,15 +1,16 @@
 //! Network half of the driver: networks.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::time::Duration;
 
+use ipnet::IpNet;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::containers::table::Event;
+use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork, PoolSource};
 use pontoon_rules::engine::{
-    Creation, DISCOVER_OPTION, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_unused,
-    original_prefixes, placeholder_of, survives_prune,
+    Creation, DISCOVER_OPTION, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_placeholder,
+    is_unused, original_prefixes, placeholder_of, survives_prune,
 };
 use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::admin::Origin;
@@ -25,11 +26,10 @@ use tracing::{info, warn};
 
 use super::driver::{check_cluster, connected_socket, parse_address, parse_cidr};
 use super::engine::is_pruning;
-use super::ipam::{both_drivers, network_of_option, wait_named};
+use super::ipam::{NAME_TIMEOUT, both_drivers, network_of_option};
 use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
-use crate::engine::NetworkRequest;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::containers::removal::{self, silent_holders};
@@ -63,24 +63,23 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
         let network = network_of_option(&member, &option_text(id)).await?;
         check_same(&request, &network)?;
         check_switches(options, &network)?;
-        return report_made(&member, &network, request.network_id).await;
+        report_made(&member, &network, request.network_id.clone()).await?;
+        record_created(&member, &request, NewNetwork::default()).await;
+        return Ok(());
     }
 
     // Invalid options fail only a user's network, and never this daemon's own copy.
     let wanted = wanted_network(&member, &request, options);
-    let created = match copy_in_progress(daemon, &request) {
-        Some(network) => accept_copy(daemon, &member, &request.network_id, &network, wanted.ok()),
-        None => create_for_user(daemon, &member, &request.network_id, wanted?).await,
-    };
-    if created.is_err() {
-        daemon.engine.networks.end_adoption(&request.network_id);
-        return created;
+    match copy_in_progress(&member, &request) {
+        Some(network) => accept_copy(&member, &request, &network, wanted.ok()).await,
+        None => create_for_user(&member, &request, wanted?).await,
     }
+}
 
-    for subnet in request.subnets().flat_map(|data| parse_cidr(&data.pool)) {
-        daemon.engine.networks.begin_use(subnet);
-    }
-    Ok(())
+/// Gives a row to the network of a request.
+async fn record_created(member: &Member, request: &wire::CreateNetwork, new: NewNetwork) {
+    let pools = request.subnets().flat_map(|data| parse_cidr(&data.pool)).collect();
+    member.table().record_network(NetworkEvent::Created(request.network_id.clone(), pools, new)).await;
 }
 
 /// Returns an error if the options ask for encryption, multicast or discovery, and the existing network lacks the feature.
@@ -106,19 +105,18 @@ fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(),
 }
 
 /// Returns the network that this daemon is creating in the engine, if the request fits that network.
-fn copy_in_progress(daemon: &Daemon, request: &wire::CreateNetwork) -> Option<Network> {
+fn copy_in_progress(member: &Member, request: &wire::CreateNetwork) -> Option<Network> {
     let first = parse_cidr(&request.subnets().next()?.pool).ok()?;
-    let network = daemon.engine.networks.creating(first)?;
+    let network = member.table().network_rows().ordered_with(first)?.clone();
 
     let fits = check_same(request, &network).is_ok() && is_internal(request) == network.internal;
     fits.then_some(network)
 }
 
 /// Answers the request that this daemon's own copy causes. The sync loop reports the engine's id afterwards.
-fn accept_copy(
-    daemon: &Daemon,
+async fn accept_copy(
     member: &Member,
-    id: &str,
+    request: &wire::CreateNetwork,
     network: &Network,
     wanted: Option<CreateNetwork>,
 ) -> Result<(), DaemonError> {
@@ -129,64 +127,76 @@ fn accept_copy(
 
     // A user's request at the same moment looks alike. The sync loop learns the id of its own copy, and compares the
     // settings of any other network.
+    let mut new = NewNetwork::default();
     if let Some(mut settings) = wanted {
         // A copy repeats the option of the first creation, and must not undo a later change of the discovery.
         if settings.discover == original_prefixes(network) {
             settings.discover.clone_from(&network.discover);
         }
 
-        let networks = &daemon.engine.networks;
-        let request = NetworkRequest { settings, original: Some(network.id), handles: BTreeSet::new() };
-        networks.requests.lock().insert(id.to_owned(), request);
-        networks.adopt(id, network.id);
+        new = NewNetwork::requested((&settings).into(), false).with_original(Some(network.id)).as_copy();
     }
+
+    record_created(member, request, new).await;
     Ok(())
 }
 
 /// Begins a user's network. The sync loop completes the creation, when the engine tells the name and the labels.
 async fn create_for_user(
-    daemon: &Daemon,
     member: &Member,
-    id: &str,
+    request: &wire::CreateNetwork,
     mut wanted: CreateNetwork,
 ) -> Result<(), DaemonError> {
-    let networks = &daemon.engine.networks;
+    wanted.subnets.iter().try_for_each(|subnet| check_not_false(member, subnet.cidr))?;
+
+    let rows = member.table().network_rows();
+    let has_source = |subnet: &WantedSubnet, source| rows.source_of(subnet.cidr) == source;
+    let has_handles = wanted.subnets.iter().any(|subnet| has_source(subnet, PoolSource::Handle));
 
     // The user's own settings have neither the subnets that the cluster has chosen, nor the handles.
     let mut settings = wanted.clone();
-    settings.subnets.retain(|subnet| !networks.is_chosen(subnet.cidr));
-    let handles = settings.subnets.extract_if(.., |subnet| networks.handles.lock().contains(&subnet.cidr));
-    let handles: BTreeSet<IpAddr> = handles.map(|handle| handle.cidr.addr()).collect();
+    settings.subnets.retain(|subnet| has_source(subnet, PoolSource::Given));
 
-    let original = original_of(daemon, member, &settings).await;
+    let original = original_of(member, &settings).await;
     if let Some(original) = &original {
         // Refuse now, while Docker can still show the error as the result of the creation.
         let creation = Creation { request: &settings, labels: &Labels::new(), written: &EngineSpec::default() };
         creation.amend(&member.view(), original)?;
-    }
 
-    let original = original.map(|original| original.id);
-    let has_handles = !handles.is_empty();
-    networks.requests.lock().insert(id.to_owned(), NetworkRequest { settings, original, handles });
-    if has_handles {
-        // The engine gets handles only without a majority, so a write would fail.
-        return Ok(());
-    }
-
-    if let Some(original) = original {
         // Only the chosen subnets need a placeholder. The original has everything else.
-        wanted.subnets.retain(|subnet| networks.is_chosen(subnet.cidr));
-        if wanted.subnets.is_empty() {
-            networks.adopt(id, original);
-            return Ok(());
-        }
-
+        wanted.subnets.retain(|subnet| has_source(subnet, PoolSource::Chosen));
         wanted.ipv6 = wanted.subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv6());
         wanted.no_ipv4 = wanted.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6());
         wanted.vni = None;
         wanted.reservations.clear();
     }
 
+    // The engine gets handles only without a majority, so a write would fail.
+    let new = NewNetwork::requested((&settings).into(), has_handles).with_original(original.map(|found| found.id));
+    if has_handles || wanted.subnets.is_empty() {
+        record_created(member, request, new.as_copy()).await;
+        return Ok(());
+    }
+
+    record_created(member, request, new).await;
+    let written = create_provisional(member, wanted).await;
+    if written.is_err() {
+        member.table().record_network(NetworkEvent::Failed(request.network_id.clone())).await;
+    }
+    written
+}
+
+/// Refuses a subnet that the engine keeps as the false pool of another network.
+fn check_not_false(member: &Member, subnet: IpNet) -> Result<(), DaemonError> {
+    let other = member.table().networks(|rows, context| Some(rows.with_false_pool(context, subnet)?.name.clone()));
+    let Some(other) = other else { return Ok(()) };
+
+    let message = format!("Docker on this host keeps the subnet {subnet} for network {other}");
+    Err(DaemonError::new(Reason::SubnetOverlap, message, "use another subnet, or none to have one chosen"))
+}
+
+/// Creates the network of the log that waits for its name.
+async fn create_provisional(member: &Member, wanted: CreateNetwork) -> Result<(), DaemonError> {
     // Docker shows no warning of a driver. The start of a container fails with the reason.
     if let Err(lack) = check_encryption(&member.view(), wanted.encrypted, "-o encrypted=false") {
         warn!("no node has WireGuard, so the new encrypted network refuses all containers; {}", lack.hint);
@@ -199,24 +209,24 @@ async fn create_for_user(
 
 /// Returns the network that an engine has created with a requested subnet or the requested VNI, if this engine lacks
 /// the network.
-async fn original_of(daemon: &Daemon, member: &Member, wanted: &CreateNetwork) -> Option<Network> {
-    let original = {
-        let state = member.view();
+async fn original_of(member: &Member, wanted: &CreateNetwork) -> Option<Network> {
+    let original = member.table().networks(|rows, context| {
+        let state = context.view;
         let by_subnet = wanted.subnets.iter().find_map(|subnet| state.network_with_subnet(subnet.cidr));
         let original = by_subnet.or_else(|| state.networks.values().find(|network| Some(network.vni) == wanted.vni))?;
 
-        let is_missing = !daemon.engine.networks.has_copy(&state, member.node(), original.id);
-        if !is_missing || original.engine.is_none() {
-            return None;
-        }
-        original.id
-    };
+        let is_missing = !rows.has_copy(context, original.id);
+        (is_missing && original.engine.is_some()).then_some(original.id)
+    })?;
 
     // A provisional network can lose its name to another network, and is then no original.
-    if wait_named(member, original).await.ok()? != original {
-        return None;
-    }
-    member.view().networks.get(&original).cloned()
+    let may_get_name = || {
+        let state = member.view();
+        state.networks.get(&original).is_some_and(|found| found.provisional && !is_placeholder(&state, found))
+    };
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| !may_get_name())).await;
+
+    member.view().networks.get(&original).filter(|network| !network.provisional).cloned()
 }
 
 fn is_internal(request: &wire::CreateNetwork) -> bool {
@@ -225,16 +235,15 @@ fn is_internal(request: &wire::CreateNetwork) -> bool {
 
 /// Returns the network with an id of the engine. The engine may use a new network before the sync loop has reported the
 /// id.
-pub(super) async fn network_of_engine(daemon: &Daemon, member: &Member, id: &str) -> Option<Network> {
-    let known = || member.view().network_of_engine(member.node(), id).cloned();
+pub(super) async fn network_of_engine(member: &Member, id: &str) -> Option<Network> {
+    let is_decided = || {
+        member.table().networks(|rows, context| {
+            context.view.network_of_engine(context.me, id).is_some() || !rows.awaits_report(context.view, id)
+        })
+    };
+    let _ = timeout(CLUSTER_TIMEOUT, member.changes().wait_for(|_| is_decided())).await;
 
-    if daemon.engine.networks.adopted(id).is_some() {
-        let _ = timeout(CLUSTER_TIMEOUT, member.changes().wait_for(|_| known().is_some())).await;
-    } else if known().is_none() {
-        let _ = timeout(CLUSTER_TIMEOUT, daemon.engine.networks.wait_created()).await;
-    }
-
-    known()
+    member.view().network_of_engine(member.node(), id).cloned()
 }
 
 /// Reports to the cluster that the engine has a network of the cluster, with the engine's id.
@@ -246,7 +255,7 @@ pub(super) async fn report_made(member: &Member, network: &Network, id: String) 
     }
 
     let known = EngineNetwork { network: network.id, node: member.node(), id, containers: Vec::new() };
-    member.table().record_copy(known, BTreeSet::new()).await
+    member.table().record_copy(known).await
 }
 
 /// Returns an error unless the request uses Pontoon's IPAM driver. Another IPAM driver would assign addresses that the
@@ -389,9 +398,9 @@ pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let id = request.network_id;
 
-    daemon.engine.networks.removes(&id);
+    member.table().record_network(NetworkEvent::Removing(id.clone())).await;
     let returning = remove_copy(daemon, &member, &id).await;
-    daemon.engine.networks.end_removal(&id);
+    member.table().record_network(NetworkEvent::Removed(id.clone())).await;
     remove_placeholder(daemon, &member, &id).await;
 
     // Without a connection to the engine, the sync loop cannot create the new copy.
@@ -419,9 +428,12 @@ async fn remove_placeholder(daemon: &Daemon, member: &Member, copy: &str) {
 
 /// Reports the removal of the engine's network with this id. Returns the network if the engine gets it back at once.
 async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Option<NetworkId>, DaemonError> {
-    let Some(network) = network_of_engine(daemon, member, id).await else { return Ok(None) };
+    let Some(network) = network_of_engine(member, id).await else { return Ok(None) };
     let removal = cause_of_removal(daemon).await;
-    daemon.engine.networks.vacate(network.id, removal);
+    let vacated = NetworkEvent::Vacated(id.to_owned(), network.id, removal);
+    if !network.provisional {
+        member.table().record_network(vacated.clone()).await;
+    }
 
     if network.engine.is_some() {
         match daemon.engine.quorum.unless_lost(remove_from_cluster(daemon, member, &network, removal)).await {
@@ -441,7 +453,7 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
     member.table().forget_copy(network.id).await?;
     if is_of_compose(&network) {
         // Compose has waited for this answer, so its time for the creation begins now.
-        daemon.engine.networks.vacate(network.id, removal);
+        member.table().record_network(vacated).await;
         return Ok(None);
     }
 
@@ -455,7 +467,7 @@ async fn cause_of_removal(daemon: &Daemon) -> Removal {
     let Some(socket) = connected_socket(daemon) else { return Removal::Named };
 
     let test = async {
-        let _alone = daemon.engine.networks.prune_test.lock().await;
+        let _alone = daemon.engine.prune_test.lock().await;
         is_pruning(socket).await
     };
     if timeout(PRUNE_TIMEOUT, test).await == Ok(true) { Removal::Pruned } else { Removal::Named }

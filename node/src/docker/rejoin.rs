@@ -1,8 +1,7 @@
 //! Takes the containers of an old host into a recovered cluster. A running container keeps its addresses and the name
 //! of its interface if the cluster can give them. Otherwise the engine connects the container again.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeMap;
 use std::time::Duration;
 use std::{fs, io};
 
@@ -60,13 +59,7 @@ struct NetworkMove<'a> {
 }
 
 /// Moves the containers of node `me` of the old state. Returns the warnings.
-pub(crate) async fn restore(
-    daemon: &Daemon,
-    member: &Member,
-    old: &State,
-    me: NodeId,
-    handles: &BTreeMap<u64, BTreeSet<IpAddr>>,
-) -> Vec<String> {
+pub(crate) async fn restore(daemon: &Daemon, member: &Member, old: &State, me: NodeId) -> Vec<String> {
     // The sync loop replaces the copies without containers.
     let copies: Vec<_> =
         old.engine_networks.values().filter(|copy| copy.node == me && !copy.containers.is_empty()).collect();
@@ -92,8 +85,7 @@ pub(crate) async fn restore(
         };
 
         let fits = after.subnets == before.subnets && after.internal == before.internal;
-        let handles = handles.get(&before.id.0).cloned().unwrap_or_default();
-        let is_adopted = fits && adopt(member, copy, after.id, handles).await.is_ok();
+        let is_adopted = fits && adopt(member, copy, after.id).await.is_ok();
 
         let new = Starting { daemon, member, network: after.id };
         moves.push(NetworkMove { old, copy, name: &before.name, new, is_adopted, warnings: Vec::new() });
@@ -114,13 +106,8 @@ pub(crate) async fn restore(
 }
 
 /// Records the engine's network as this node's copy of a network of the recovered cluster.
-async fn adopt(
-    member: &Member,
-    copy: &EngineNetwork,
-    network: NetworkId,
-    handles: BTreeSet<IpAddr>,
-) -> Result<(), DaemonError> {
-    member.table().record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }, handles).await
+async fn adopt(member: &Member, copy: &EngineNetwork, network: NetworkId) -> Result<(), DaemonError> {
+    member.table().record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }).await
 }
 
 /// Returns the warning for a network whose containers cannot move.

@@ -15,12 +15,12 @@ use pontoon_rules::containers::table::Event;
 use pontoon_rules::dataplane::egress::DOCKER_GATEWAY;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::{EnginePlan, EngineStep, gateway_subnet, plan, withheld};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkPlan};
+use pontoon_rules::engine::{EnginePlan, EngineStep, gateway_subnet};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
-use pontoon_store::rt::wall_clock;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tracing::{info, warn};
@@ -81,6 +81,7 @@ pub(crate) async fn run(sync: EngineSync) {
 
             let was_connected = !sync.facts.version().is_empty();
             sync.facts.set_version("");
+            sync.member.table().record_network(NetworkEvent::Delivered(None)).await;
             sync.member.warnings.set(Code::ContainerUnconnected, []);
             sync.member.reconciler.mark(Mark::Host);
 
@@ -204,7 +205,7 @@ impl Passes<'_> {
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan).await;
 
-            if let Err(error) = networks::remove_unwanted(sync).await {
+            if let Err(error) = networks::remove_unwanted(sync, &scan.observed.seen).await {
                 problems.push(format!("cannot complete the removal of a network: {error}"));
             }
 
@@ -269,27 +270,16 @@ impl Passes<'_> {
     /// Returns the plan for the latest scan, and the start of the latest full scan.
     fn plan(&mut self) -> (EnginePlan, Instant) {
         let Scan { observed, last_full, .. } = self.scans.borrow_and_update().clone();
-        let seen = networks::corrected(self.sync, &observed.seen);
-        recreation::forget_outdated(self.sync, &seen);
-
         let member = &self.sync.member;
-        let state = member.view();
-        let me = member.node();
-        let now = wall_clock();
-        let mut planned =
-            if member.store().is_known_in(&state) { plan(&state, me, &seen) } else { EnginePlan::default() };
+        let has_majority = member.store().live_leader().is_some() && !self.sync.facts.quorum.is_lost();
 
-        // Compose fails if a network arrives while Compose is about to create the network.
-        let delay = |step: &EngineStep| match step {
-            EngineStep::Create(network) => {
-                withheld(&state, me, network, now).max(recreation::remaining_absence(self.sync, network, &seen))
-            }
-            _ => None,
-        };
-        self.withheld_until = planned.steps.iter().filter_map(delay).min().map(|delay| Instant::now() + delay);
+        let planned = member.table().networks(|rows, context| {
+            let is_known = member.store().is_known_in(context.view);
+            if is_known { rows.plan(context, &observed.seen, has_majority) } else { NetworkPlan::default() }
+        });
 
-        planned.steps.retain(|step| delay(step).is_none() && !recreation::is_refused(self.sync, step));
-        (planned, last_full)
+        self.withheld_until = planned.delay.map(|delay| Instant::now() + delay);
+        (planned.due, last_full)
     }
 
     /// Executes the steps that have not failed a moment ago. Returns whether there were any.

@@ -13,6 +13,7 @@ use jiff::Timestamp;
 use pontoon_rules::containers::compose::renamed_predecessor;
 use pontoon_rules::containers::seen::{Observation, SeenEngine};
 use pontoon_rules::diagnosis::warnings::Code;
+use pontoon_rules::engine::networks::NetworkEvent;
 use pontoon_rules::engine::{detail_changes, has_lost_health, is_name};
 use pontoon_store::model::container::Health;
 use pontoon_store::model::state::State;
@@ -93,6 +94,10 @@ impl<'a> EngineWatcher<'a> {
         self.pending.mark_stopping(&mut observed);
         self.keep_health(&mut observed.seen).await;
         let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
+
+        if scope == ScanScope::Everything {
+            member.table().record_network(NetworkEvent::Listed(observed.seen.networks.clone())).await;
+        }
 
         self.publish(&before.observed, &observed);
         let containers = &observed.seen.containers;

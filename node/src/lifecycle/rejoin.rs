@@ -1,7 +1,6 @@
 //! The move of an old host into the cluster that was recovered without it.
 
-use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -43,8 +42,6 @@ pub(super) struct Move {
     cluster: String,
     /// Id of this node in the old state.
     node: u64,
-    /// Handles of the engine's networks, by the id of the old network.
-    handles: BTreeMap<u64, BTreeSet<IpAddr>>,
 }
 
 /// Returns the clusters that other nodes have recovered from this member's cluster. Asks the nodes now, because a host
@@ -107,9 +104,7 @@ pub(super) async fn depart(
 
 /// Writes the files of a move. [`MOVE`] comes last, because [`finish`] then expects the old state.
 fn save(folder: &Path, member: &Member, old: &State, new: ClusterId) -> io::Result<()> {
-    let table = member.table().current();
-    let handles = table.holdings.iter().map(|(network, holding)| (network.0, holding.stock.handles.clone())).collect();
-    let facts = Move { cluster: new.to_string(), node: member.node().0, handles };
+    let facts = Move { cluster: new.to_string(), node: member.node().0 };
 
     write_durably(&folder.join(OLD_STATE), &backup::write(old))?;
     write_durably(&folder.join(MOVE), &serde_json::to_vec(&facts)?)
@@ -164,7 +159,7 @@ async fn restore(daemon: &Daemon, member: &Member, facts: &Move) -> Vec<String> 
 
     let _ = member.changes().wait_for(|_| member.store().is_known_in(&member.replica())).await;
     let mut warnings = left_behind(&old, me, &member.view());
-    warnings.extend(docker::rejoin::restore(daemon, member, &old, me, &facts.handles).await);
+    warnings.extend(docker::rejoin::restore(daemon, member, &old, me).await);
 
     let labels = old.nodes.get(&me).map(|node| Labels::clone(&node.labels)).unwrap_or_default();
     if !labels.is_empty() {

@@ -5,6 +5,7 @@
 //! - `creation`: creates the table from the log
 //! - `plain`: starts and stops as writes of the log, until then
 //! - `attached`: the rows of `pontoon attach`, whose changes wait for the log
+//! - `networks`: the rows of the engine's networks
 //! - `past`: the addresses on removed networks
 //! - `view`: the replica with the rows that the log lacks
 //! - `reporter`: carries the table's changes into the log
@@ -23,6 +24,7 @@ pub(crate) mod creation;
 mod file;
 pub(crate) mod introduction;
 pub(crate) mod ipv6;
+mod networks;
 mod past;
 mod plain;
 pub(crate) mod removal;
@@ -35,13 +37,13 @@ mod throttle;
 pub(crate) mod view;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, Table};
+use pontoon_rules::engine::networks::NetworkTable;
 use pontoon_store::Store;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
@@ -77,6 +79,8 @@ pub(crate) struct Containers {
     creation: RwLock<()>,
     past: PastFile,
     tables: Mutex<Tables>,
+    /// The rows of the engine's networks. Without a table, they are only in memory.
+    networks: Mutex<Arc<NetworkTable>>,
     cache: Mutex<ViewCache>,
     roles: RoleFile,
     /// Index of the replica. Also notifies of each change of the tables.
@@ -112,6 +116,7 @@ impl Containers {
 
         Ok(Self {
             node,
+            networks: Mutex::new(file.networks()),
             file: Arc::new(tokio::sync::Mutex::new(file)),
             creation: RwLock::default(),
             past: PastFile::open(folder),
@@ -267,11 +272,11 @@ impl<'a> HostTable<'a> {
     }
 
     /// Records the engine's copy of a network. The copy of a network without its final name is known to the log only.
-    pub(crate) async fn record_copy(self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), DaemonError> {
+    pub(crate) async fn record_copy(self, copy: EngineNetwork) -> Result<(), DaemonError> {
         let is_named = self.member.replica().networks.get(&copy.network).is_some_and(|network| !network.provisional);
 
         if is_named {
-            self.record(copy.network, Event::Copied(copy, handles)).await?;
+            self.record(copy.network, Event::Copied(copy, BTreeSet::new())).await?;
         } else {
             self.member.propose(Command::ReportEngineNetwork(copy), None).await?;
         }
@@ -280,8 +285,7 @@ impl<'a> HostTable<'a> {
 
     /// Records that the engine no longer has a network.
     pub(crate) async fn forget_copy(self, network: NetworkId) -> Result<(), DaemonError> {
-        let gone = EngineNetwork::removed(network, self.member.node);
-        self.record_copy(gone, BTreeSet::new()).await
+        self.record_copy(EngineNetwork::removed(network, self.member.node)).await
     }
 
     /// Records the end of an engine's endpoint, and removes its interface.

@@ -6,5 +6,4 @@ pub(crate) mod ending;
 pub mod journal;
 pub(crate) mod local;
 mod recall;
-pub(crate) mod refused;
 pub(crate) mod services;

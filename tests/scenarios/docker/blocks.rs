@@ -6,6 +6,7 @@ use std::net::UdpSocket;
 use super::restarts::{TWO, address, placed, two_containers};
 use super::*;
 use crate::services::{mentions, shows};
+use crate::watch::Watcher;
 use crate::why::faults::doctor_finds;
 
 /// Number of unused addresses that each of two hosts has in a /24.
@@ -207,6 +208,25 @@ fn a_removed_network_goes_with_the_stopped_container_that_has_kept_it() -> Resul
         // Docker can remove this network, so it is not the network that a script of `pontoon` asks for.
         let error = cluster.cli(0).refused("network create app --if-missing")?.text();
         ensure!(error.contains("its creator is Docker"), "{error}");
+
+        cluster.engine(0).docker("rm c1")?;
+        disappears(cluster, 0, "app")?;
+        shows(cluster, 0, "network ls", |answer| !mentions(&answer["networks"], &["app"]))
+    })
+}
+
+#[test]
+fn a_removed_network_goes_with_a_container_that_has_never_run() -> Result<()> {
+    on_engines(&[NEWEST], |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        let copies = Watcher::start(cluster, 0, "--kind engine-network")?;
+        copies.until("index")?;
+        cluster.engine(0).docker(&format!("create --net app --name c1 {IMAGE}"))?;
+        copies.until("\"c1\"")?;
+
+        cluster.engine(0).docker("network rm app")?;
+        appears(cluster, 0, "app")?;
+        copies.until("\"c1\"")?;
 
         cluster.engine(0).docker("rm c1")?;
         disappears(cluster, 0, "app")?;

@@ -16,6 +16,7 @@ mod minority;
 mod mtu;
 mod names;
 mod networks;
+mod pools;
 pub(crate) mod recipes;
 mod refused;
 mod rejoin;

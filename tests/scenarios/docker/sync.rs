@@ -146,7 +146,7 @@ fn a_network_goes_although_another_host_removes_its_container_a_moment_later() -
 }
 
 /// Creates a network as Compose does, and starts the container `{name}{host}` there.
-fn deploy(cluster: &Cluster, host: usize, name: &str, config: &Value) -> Result<()> {
+pub(super) fn deploy(cluster: &Cluster, host: usize, name: &str, config: &Value) -> Result<()> {
     let ipam = json!({ "Driver": "pontoon", "Config": config });
     let labels = json!({ "com.docker.compose.project": "p" });
     let network = json!({ "Name": name, "Driver": "pontoon", "IPAM": ipam, "Labels": labels });
@@ -156,7 +156,7 @@ fn deploy(cluster: &Cluster, host: usize, name: &str, config: &Value) -> Result<
 }
 
 /// Creates a network on both engines. The second engine removes its copy first, so that the name is free.
-fn deploy_on_both(cluster: &Cluster, name: &str, config: &Value) -> Result<()> {
+pub(super) fn deploy_on_both(cluster: &Cluster, name: &str, config: &Value) -> Result<()> {
     deploy(cluster, 0, name, config)?;
     appears(cluster, 1, name)?;
     cluster.engine(1).api(&format!("DELETE /networks/{name}"), &Value::Null)?;

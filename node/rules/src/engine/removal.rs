@@ -48,11 +48,8 @@ pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Durati
         return Duration::ZERO;
     }
 
-    let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
-    let is_needed = attachments.any(|attachment| attachment.name == network.name);
-
     // Compose may be at work also during a prune, for example a long prune of images.
-    if removal == Removal::Pruned || is_needed || !is_of_older_compose(network) {
+    if removal == Removal::Pruned || is_named_by_container(network, seen) || !is_of_older_compose(network) {
         RECREATION_TIME
     } else {
         EDITING_TIME
@@ -74,4 +71,10 @@ pub fn survives_prune(state: &State, me: NodeId, network: &Network, now: Timesta
 
     network.engine.is_some_and(|creator| is_recent_remote_use(creator, network.created))
         || holders.any(|holder| is_recent_remote_use(holder.node, holder.to))
+}
+
+/// Returns whether a container of the engine, running or not, is on a network with the name of this network.
+pub fn is_named_by_container(network: &Network, seen: &SeenEngine) -> bool {
+    let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
+    attachments.any(|attachment| attachment.name == network.name)
 }

@@ -2,6 +2,7 @@
 
 mod leftovers;
 mod links;
+mod networks;
 mod random;
 mod recreation;
 mod reports;

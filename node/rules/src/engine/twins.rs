@@ -17,6 +17,11 @@ use crate::containers::compose;
 /// Maximum time for which the other engines do not get a new network of Compose.
 const WITHHELD: Duration = Duration::from_secs(5);
 
+/// Returns the networks that users know: those with their final name.
+pub fn named_networks(state: &State) -> impl Iterator<Item = &Network> + Clone {
+    state.networks.values().filter(|network| !network.provisional)
+}
+
 /// Returns whether a network is a placeholder.
 pub fn is_placeholder(state: &State, network: &Network) -> bool {
     network.provisional && state.engines_of_network(network.id).next().is_none()

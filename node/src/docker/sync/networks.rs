@@ -1,10 +1,9 @@
 //! Steps of the sync loop that create, name and remove networks.
 
-use std::borrow::Cow;
-
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::containers::table::Event;
-use pontoon_rules::engine::{Removal, is_left_over, is_of_older_compose, is_unused};
+use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork};
+use pontoon_rules::engine::{Removal, is_left_over, is_named_by_container, is_of_older_compose, is_unused};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
@@ -19,57 +18,31 @@ use crate::docker::network::report_made;
 use crate::error::DaemonError;
 use crate::member::containers::removal;
 
-/// Corrects the engine's list with the facts of the driver, which can be newer.
-///
-/// A network whose removal the engine has announced is left out. A network with reported containers stays: the sync
-/// loop must first report that the containers are gone.
-pub(super) fn corrected<'a>(sync: &EngineSync, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
-    let state = sync.member.view();
-    let me = sync.member.node();
-    let changes = &sync.facts.networks;
-    let reported_copy = |id: &str| state.engine_networks.values().find(|copy| copy.node == me && copy.id == id);
-    let has_containers = |id: &str| reported_copy(id).is_some_and(|copy| !copy.containers.is_empty());
-
-    let mut networks = seen.networks.clone();
-    networks.retain(|listed| !changes.is_removed(&listed.id) || has_containers(&listed.id));
-
-    for listed in &mut networks {
-        // A network with handles stands for the cluster's network with its name.
-        if !changes.handles_of(&listed.id).is_empty()
-            && let Some(namesake) = state.network_named(&listed.name)
-        {
-            changes.adopt(&listed.id, namesake.id);
-        }
-
-        // A user's network lacks the labels that mark a copy.
-        let Some(network) = changes.adopted(&listed.id) else { continue };
-        listed.made_for = Some(network);
-        listed.cluster = Some(sync.member.cluster());
-
-        if reported_copy(&listed.id).is_some_and(|copy| copy.network == network) {
-            changes.end_adoption(&listed.id);
-        }
-    }
-
-    // A copy costs time for each container.
-    if networks == seen.networks { Cow::Borrowed(seen) } else { Cow::Owned(SeenEngine { networks, ..seen.clone() }) }
-}
-
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
 pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
-    let _creating = sync.facts.networks.begin_creating(network.clone());
+    let table = sync.member.table();
     let request = request(&sync.member.view(), network);
     info!(network = network.name, "creating a network of the cluster in the engine");
 
-    let id = match engine.create(request).await {
-        // The driver refuses the copy of a network that the cluster has removed meanwhile.
-        Err(_) if !sync.member.view().networks.contains_key(&network.id) => return Ok(()),
-        created => created?,
+    table.record_network(NetworkEvent::Ordered(Box::new(network.clone()))).await;
+    let created = engine.create(request).await;
+    let reported = match &created {
+        Ok(id) => report_copy(sync, network, id.clone()).await,
+        Err(_) => Ok(()),
     };
-    sync.facts.networks.end_adoption(&id);
+    table.record_network(NetworkEvent::Delivered(created.as_ref().ok().cloned())).await;
 
-    let vacancy = sync.facts.networks.vacancies.lock().remove(&network.id);
-    if vacancy.is_some_and(|vacancy| vacancy.removal == Removal::Named) && is_of_older_compose(network) {
+    match created {
+        // The driver refuses the copy of a network that the cluster has removed meanwhile.
+        Err(error) if sync.member.view().networks.contains_key(&network.id) => Err(error.into()),
+        _ => reported,
+    }
+}
+
+/// Reports the copy that the engine has created for this daemon.
+async fn report_copy(sync: &EngineSync, network: &Network, id: String) -> Result<(), SyncError> {
+    let removal = sync.member.table().network_rows().removal_of(network.id);
+    if removal == Some(Removal::Named) && is_of_older_compose(network) {
         sync.member.warnings.add_past(format!(
             "Docker got the removed network {} back with its old settings, because the cluster still uses it; if you have \
              changed the network in the compose file, run docker compose down directly before docker compose up",
@@ -94,11 +67,11 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
 
     info!(name, "removing a network with our driver from the engine, because the cluster does not have the network");
     // Read these facts first: the driver forgets them when the engine announces the removal.
-    let adopted = sync.facts.networks.adopted(id);
-    let has_handles = !sync.facts.networks.handles_of(id).is_empty();
+    let new = sync.member.table().network_rows().new_network(id).cloned().unwrap_or_default();
+    let adopted = new.meant_for(&sync.member.view(), name);
     engine.remove(id, name).await?;
 
-    if has_handles && adopted.is_none() {
+    if new.has_handles() && adopted.is_none() {
         warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
     }
 
@@ -112,7 +85,7 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
 }
 
 /// Completes the removals that only this host's stopped containers have prevented.
-pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError> {
+pub(super) async fn remove_unwanted(sync: &EngineSync, seen: &SeenEngine) -> Result<(), DaemonError> {
     let member = &sync.member;
     let table = member.table().current();
 
@@ -121,7 +94,9 @@ pub(super) async fn remove_unwanted(sync: &EngineSync) -> Result<(), DaemonError
             continue;
         }
 
-        let is_due = is_unused(&member.replica(), network);
+        // A container that has never run has no endpoint, and a new copy lists it only a moment later.
+        let is_named = member.view().networks.get(&network).is_some_and(|found| is_named_by_container(found, seen));
+        let is_due = !is_named && is_unused(&member.replica(), network);
         if is_due {
             sync.facts.quorum.unless_lost(member.refresh()).await?;
             let silent = removal::silent_holders(member, &sync.slot, network).await;
@@ -160,10 +135,7 @@ pub(super) async fn name(
             }
             Err(error) if is_lost(&error) => format!("{}; {}", error.message, error.hint),
             Err(error) => return Err(error.into()),
-            Ok(_) => {
-                sync.facts.networks.end_adoption(&new.id);
-                return Ok(());
-            }
+            Ok(_) => return Ok(()),
         }
     };
 
@@ -175,7 +147,7 @@ pub(super) async fn name(
 
 /// Returns whether a new network relies on a subnet or the VNI of a network with another name.
 fn has_foreign_original(sync: &EngineSync, new: &SeenNetwork) -> bool {
-    let original = sync.facts.networks.requests.lock().get(&new.id).and_then(|request| request.original);
+    let original = sync.member.table().network_rows().new_network(&new.id).and_then(NewNetwork::original);
     let namesake = sync.member.view().network_named(&new.name).map(|network| network.id);
 
     original.is_some() && original != namesake

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::time::Duration;
 
-use pontoon_rules::engine::{Orphan, stands_for};
+use pontoon_rules::engine::Orphan;
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Placement;
@@ -22,9 +22,8 @@ const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 /// Maximum time from the creation of an endpoint to the start of its container: publishing a thousand ports takes most
 /// of a minute.
 const START_GRACE: Duration = Duration::from_secs(120);
-/// Time before an unused copy with the subnets of a placeholder is replaced. A deployment creates its containers
-/// sooner.
-const TWIN_GRACE: Duration = Duration::from_secs(5);
+/// Time before an unused copy with a false pool is replaced. A deployment creates its containers sooner.
+const REPLACEMENT_GRACE: Duration = Duration::from_secs(5);
 
 /// The orphans of an engine.
 #[derive(Debug)]
@@ -95,7 +94,7 @@ impl Orphans {
 fn grace_period(sync: &EngineSync, orphan: &Orphan) -> Duration {
     match orphan {
         Orphan::Lost(network) if was_removed(sync, *network) => Duration::ZERO,
-        Orphan::Lost(network) if has_twin(sync, *network) => TWIN_GRACE,
+        Orphan::Lost(network) if has_false_pool(sync, *network) => REPLACEMENT_GRACE,
         Orphan::Endpoint(_, _, engine_id) if has_ended_unseen(&sync.member, engine_id) => Duration::ZERO,
         _ => grace(&sync.member.local_endpoints, orphan),
     }
@@ -127,16 +126,11 @@ fn grace(own: &LocalEndpoints, orphan: &Orphan) -> Duration {
 
 /// Returns whether the driver has answered the engine's removal of its copy of a network.
 fn was_removed(sync: &EngineSync, network: NetworkId) -> bool {
-    let state = sync.member.view();
-    let copy = state.engine_networks.get(&(network, sync.member.node()));
-    copy.is_some_and(|copy| sync.facts.networks.has_removed(&copy.id))
+    sync.member.table().networks(|rows, context| rows.has_removed_copy(context, network))
 }
 
-/// Returns whether the engine's copy of a network has the subnets of a placeholder.
-fn has_twin(sync: &EngineSync, network: NetworkId) -> bool {
-    let state = sync.member.view();
-    let mut own = state.networks.values().filter(|other| other.engine == Some(sync.member.node()));
-    own.any(|other| stands_for(&state, other).is_some_and(|twin| twin.id == network))
+fn has_false_pool(sync: &EngineSync, network: NetworkId) -> bool {
+    sync.member.table().networks(|rows, context| rows.has_false_pool(context, network))
 }
 
 /// Removes and counts an orphan.
@@ -161,7 +155,7 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
 /// Reports that the engine has no copy of a network, so that the next pass creates one. A loss counts as a repair.
 async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
     // Both tests need the copy, so they come before its removal from the state.
-    let is_loss = !has_twin(sync, network) && !was_removed(sync, network);
+    let is_loss = !has_false_pool(sync, network) && !was_removed(sync, network);
     sync.member.table().forget_copy(network).await?;
 
     let name = sync.member.view().networks.get(&network).map(|network| network.name.clone());

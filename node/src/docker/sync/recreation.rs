@@ -3,15 +3,14 @@
 //! A refused network stays in the engine, and starts no container. Its removal would free the name for a copy with the
 //! old settings, and the user's containers would start there.
 
-use std::time::Duration;
-
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
-use pontoon_rules::engine::{Creation, EngineStep, Removal, absence, gone};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, Refusal};
+use pontoon_rules::engine::{Creation, Removal, gone};
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::{Command, CreateNetwork, WantedSubnet};
+use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::{EngineNetwork, Network, Subnet};
+use pontoon_store::model::object::{EngineNetwork, Network};
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
@@ -20,38 +19,6 @@ use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::error::DaemonError;
 use crate::member::containers::removal;
-use crate::member::endpoints::refused::RefusedNetwork;
-
-/// Forgets the refusals and the vacancies of networks that are gone.
-pub(super) fn forget_outdated(sync: &EngineSync, seen: &SeenEngine) {
-    let state = sync.member.view();
-    let mut refused = sync.member.local_endpoints.refused_networks.lock();
-
-    // Compose removes a refused network for its next attempt, and then needs a free name again.
-    for network in refused.values() {
-        sync.facts.networks.vacate(network.existing, Removal::Named);
-    }
-
-    let is_listed = |id: &String| seen.networks.iter().any(|listed| listed.id == *id);
-    refused.retain(|id, network| is_listed(id) && state.networks.contains_key(&network.existing));
-    sync.facts.networks.vacancies.lock().retain(|network, _| state.networks.contains_key(network));
-}
-
-/// Returns how much longer the engine stays without a network that a user has removed.
-pub(super) fn remaining_absence(sync: &EngineSync, network: &Network, seen: &SeenEngine) -> Option<Duration> {
-    let vacancy = *sync.facts.networks.vacancies.lock().get(&network.id)?;
-    absence(network, vacancy.removal, seen).checked_sub(vacancy.since.elapsed())
-}
-
-/// Returns whether a step would report a refused network to the cluster.
-pub(super) fn is_refused(sync: &EngineSync, step: &EngineStep) -> bool {
-    match step {
-        EngineStep::Name { id, .. } | EngineStep::Report(EngineNetwork { id, .. }) => {
-            sync.member.local_endpoints.refused_networks.lock().contains_key(id)
-        }
-        _ => false,
-    }
-}
 
 /// Makes a new network of the engine the copy of the cluster's network with its name, or refuses the new network.
 pub(super) async fn join_namesake(
@@ -63,24 +30,25 @@ pub(super) async fn join_namesake(
     // The leader can know the namesake before this node does.
     sync.member.refresh().await?;
     let Some(existing) = sync.member.view().network_named(&new.name).cloned() else { return Ok(()) };
-    let Some(request) = request_of(sync, new).or_else(|| assumed_request(sync, provisional)) else { return Ok(()) };
+    let assumed = || sync.member.view().networks.get(&provisional).map(NetworkRequest::assumed);
+    let Some(request) = request_of(sync, new).or_else(assumed) else { return Ok(()) };
 
     if let Err(error) = amend(sync, &request, new, &existing).await {
         if error.is(Reason::NetworkInUse) && complete_removal(sync, existing.id).await {
             // The next round gives the free name to the new network.
             return Ok(());
         }
-        return refuse(sync, new, RefusedNetwork { existing: existing.id, provisional: Some(provisional), error });
+        return refuse(sync, new, existing.id, error).await;
     }
 
     // Engines before version 25 can create two networks with one name.
-    if sync.facts.networks.has_copy(&sync.member.view(), sync.member.node(), existing.id) {
+    if sync.member.table().networks(|rows, context| rows.has_copy(context, existing.id)) {
         info!(name = new.name, "removing a network from the engine, because the engine already has a copy");
         return Ok(engine.remove(&new.id, &new.name).await?);
     }
 
     info!(name = new.name, "the cluster already has a network with this name; the engine's network is its copy");
-    sync.facts.networks.adopt(&new.id, existing.id);
+    sync.member.table().record_network(NetworkEvent::Matched(new.id.clone(), existing.id)).await;
     Ok(propose(sync, gone(provisional, sync.member.node())).await?)
 }
 
@@ -88,27 +56,28 @@ pub(super) async fn join_namesake(
 pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &EngineNetwork) -> Result<(), SyncError> {
     let existing = sync.member.view().networks.get(&copy.network).cloned();
 
-    if let Some(existing) = existing
+    // The row of an accepted network keeps its request until the next event.
+    let is_accepted = sync.member.view().network_of_engine(copy.node, &copy.id).is_some();
+
+    if let Some(existing) = existing.filter(|_| !is_accepted)
         && let Some(new) = seen.networks.iter().find(|listed| listed.id == copy.id)
         && let Some(request) = request_of(sync, new)
+        && let Err(error) = amend(sync, &request, new, &existing).await
     {
-        if let Err(error) = amend(sync, &request, new, &existing).await {
-            return refuse(sync, new, RefusedNetwork { existing: existing.id, provisional: None, error });
-        }
-        sync.facts.networks.vacancies.lock().remove(&existing.id);
+        return refuse(sync, new, existing.id, error).await;
     }
 
-    Ok(sync.member.table().record_copy(copy.clone(), sync.facts.networks.handles_of(&copy.id)).await?)
+    Ok(sync.member.table().record_copy(copy.clone()).await?)
 }
 
 /// Gives the existing network the settings of the new network.
 async fn amend(
     sync: &EngineSync,
-    request: &CreateNetwork,
+    request: &NetworkRequest,
     new: &SeenNetwork,
     existing: &Network,
 ) -> Result<(), DaemonError> {
-    let creation = Creation { request, labels: &new.labels, written: &new.written };
+    let creation = Creation { request: &request.into(), labels: &new.labels, written: &new.written };
     let amendment = creation.amend(&sync.member.view(), existing)?;
 
     if let Some(change) = amendment.change {
@@ -133,23 +102,30 @@ async fn amend(
 }
 
 /// Records a refusal. Returns the error instead if a retry can succeed.
-fn refuse(sync: &EngineSync, new: &SeenNetwork, mut refused: RefusedNetwork) -> Result<(), SyncError> {
-    if refused.error.is_transient() || refused.error.is_unwritten() {
-        return Err(refused.error.into());
+async fn refuse(
+    sync: &EngineSync,
+    new: &SeenNetwork,
+    existing: NetworkId,
+    error: DaemonError,
+) -> Result<(), SyncError> {
+    if error.is_transient() || error.is_unwritten() {
+        return Err(error.into());
     }
 
-    refused.error.message = format!("Docker's new network {} starts no container: {}", new.name, refused.error.message);
-    warn!("{}", refused.error.message);
-    sync.member.local_endpoints.refused_networks.lock().insert(new.id.clone(), refused);
+    let message = format!("Docker's new network {} starts no container: {}", new.name, error.message);
+    warn!("{message}");
+
+    let refusal = Refusal::new(existing, message, error.hint);
+    sync.member.table().record_network(NetworkEvent::Refused(new.id.clone(), refusal)).await;
     Ok(())
 }
 
 /// Repeats a user's removal of a network, whose containers may have gone since. Returns whether the network is gone.
 async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
-    let vacancy = sync.facts.networks.vacancies.lock().get(&network).copied();
+    let removal = sync.member.table().network_rows().removal_of(network);
     let is_of_engine = sync.member.view().networks.get(&network).is_some_and(|found| found.engine.is_some());
 
-    if !is_of_engine || vacancy.is_none_or(|vacancy| vacancy.removal != Removal::Named) {
+    if !is_of_engine || removal != Some(Removal::Named) {
         return false;
     }
 
@@ -158,24 +134,6 @@ async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
 }
 
 /// Returns the settings that the engine has requested for a new network.
-fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<CreateNetwork> {
-    sync.facts.networks.requests.lock().get(&new.id).map(|request| request.settings.clone())
-}
-
-/// Replaces a request that a restart of pontoond has lost. The subnets count as the user's, so the network is refused.
-fn assumed_request(sync: &EngineSync, provisional: NetworkId) -> Option<CreateNetwork> {
-    let state = sync.member.view();
-    let network = state.networks.get(&provisional)?;
-    let wanted = |subnet: &Subnet| WantedSubnet { cidr: subnet.cidr, gateway: None, ip_range: None };
-    let is_ipv6 = |subnet: &Subnet| subnet.cidr.addr().is_ipv6();
-
-    Some(CreateNetwork {
-        subnets: network.subnets.iter().map(wanted).collect(),
-        internal: network.internal,
-        multicast: network.multicast,
-        discover: network.discover.clone(),
-        ipv6: network.subnets.iter().any(is_ipv6),
-        no_ipv4: network.subnets.iter().all(is_ipv6),
-        ..CreateNetwork::default()
-    })
+fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<NetworkRequest> {
+    sync.member.table().network_rows().new_network(&new.id)?.request().cloned()
 }

@@ -10,12 +10,14 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io;
+use std::mem;
 use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_rules::containers::table::{Holding, Table};
+use pontoon_rules::engine::networks::NetworkTable;
 use pontoon_store::model::id::{ClusterId, NodeId};
 use pontoon_store::model::report::ReportContainers;
 use prost::Message;
@@ -38,6 +40,18 @@ struct Frame {
     /// Networks that have left the table.
     #[prost(uint64, repeated, tag = "3")]
     removed: Vec<u64>,
+    /// The engine's networks.
+    #[prost(message, repeated, tag = "4")]
+    networks: Vec<ChangedNetwork>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ChangedNetwork {
+    #[prost(string, tag = "1")]
+    key: String,
+    /// [`pontoon_rules::engine::networks::NetworkRow`] as JSON; `null` if the row is gone.
+    #[prost(bytes = "vec", tag = "2")]
+    row: Vec<u8>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -59,6 +73,8 @@ pub(super) struct TableFile {
     generation: u64,
     /// `None`: the next write begins a generation. No frame ever follows a frame that may be incomplete.
     open: Option<OpenFile>,
+    /// The latest rows of the engine's networks. Each generation begins with them.
+    networks: Arc<NetworkTable>,
 }
 
 /// The file of the current generation.
@@ -80,7 +96,11 @@ struct FileContent<'a> {
 
 impl TableFile {
     pub(super) fn new(folder: &Path, cluster: ClusterId, node: NodeId) -> Self {
-        Self { folder: folder.to_owned(), cluster, node, generation: 0, open: None }
+        Self { folder: folder.to_owned(), cluster, node, generation: 0, open: None, networks: Arc::default() }
+    }
+
+    pub(super) fn networks(&self) -> Arc<NetworkTable> {
+        self.networks.clone()
     }
 
     /// Returns the table; `None` if a file is missing, or if neither file has a table.
@@ -110,7 +130,12 @@ impl TableFile {
     }
 
     /// Applies the changes of a frame to a table.
-    fn replay(&self, table: &mut Table, frame: Frame) -> io::Result<()> {
+    fn replay(&mut self, table: &mut Table, frame: Frame) -> io::Result<()> {
+        // The engine's next list replaces a row that cannot be read.
+        for ChangedNetwork { key, row } in frame.networks {
+            Arc::make_mut(&mut self.networks).apply(key, serde_json::from_slice(&row).unwrap_or_default());
+        }
+
         table.holdings.retain(|network, _| !frame.removed.contains(&network.0));
 
         for changed in frame.changed {
@@ -131,32 +156,45 @@ impl TableFile {
 
     /// Writes a table and syncs it. `old`: the table on disk. Returns whether the tables differ on disk.
     pub(super) fn write(&mut self, old: Option<&Table>, new: &Table) -> io::Result<bool> {
-        if let Some(old) = old {
-            let changes = self.changes(old, new)?;
-            if changes.changed.is_empty() && changes.removed.is_empty() {
-                return Ok(false);
-            }
+        let Some(old) = old else { return self.begin_generation(new).map(|()| true) };
 
-            // After a failed write, `self.open` stays empty.
-            let bytes = encode_frame(self.generation, &changes);
-            if let Some(open) = self.open.take()
-                && open.used + bytes.len() as u64 <= open.size
-            {
-                open.file.write_all_at(&bytes, open.used)?;
-                open.file.sync_data()?;
-                self.open = Some(OpenFile { used: open.used + bytes.len() as u64, ..open });
-                return Ok(true);
-            }
+        let changes = self.changes(old, new)?;
+        if changes.changed.is_empty() && changes.removed.is_empty() {
+            return Ok(false);
         }
 
-        self.begin_generation(new)?;
+        self.append(&changes, new)?;
         Ok(true)
+    }
+
+    /// Writes the rows of the engine's networks and syncs them. Without a table, they wait for its first write.
+    pub(super) fn write_networks(&mut self, table: Option<&Table>, new: Arc<NetworkTable>) -> io::Result<()> {
+        let old = mem::replace(&mut self.networks, new);
+        let networks = self.changed_networks(&old)?;
+        let Some(table) = table.filter(|_| !networks.is_empty()) else { return Ok(()) };
+
+        self.append(&Frame { cluster: self.cluster.to_string(), networks, ..Frame::default() }, table)
+    }
+
+    /// Adds a frame, or begins a generation if the frame does not fit. `table` has the changes of the frame.
+    fn append(&mut self, frame: &Frame, table: &Table) -> io::Result<()> {
+        let bytes = encode_frame(self.generation, frame);
+        let fits = |open: &OpenFile| open.used + bytes.len() as u64 <= open.size;
+
+        // After a failed write, `self.open` stays empty.
+        let Some(open) = self.open.take().filter(fits) else { return self.begin_generation(table) };
+        open.file.write_all_at(&bytes, open.used)?;
+        open.file.sync_data()?;
+
+        self.open = Some(OpenFile { used: open.used + bytes.len() as u64, ..open });
+        Ok(())
     }
 
     /// Writes the whole table to the other file. The present file stays valid until the new first frame is complete.
     fn begin_generation(&mut self, table: &Table) -> io::Result<()> {
         let generation = self.generation + 1;
-        let first_frame = encode_frame(generation, &self.changes(&Table::default(), table)?);
+        let networks = self.changed_networks(&NetworkTable::default())?;
+        let first_frame = encode_frame(generation, &Frame { networks, ..self.changes(&Table::default(), table)? });
         let mut bytes = [&generation.to_le_bytes()[..], &first_frame].concat();
         let used = bytes.len() as u64;
 
@@ -208,7 +246,15 @@ impl TableFile {
                 changed.push(ChangedHolding { containers: (&containers).into(), stock });
             }
         }
-        Ok(Frame { cluster: self.cluster.to_string(), changed, removed })
+        Ok(Frame { cluster: self.cluster.to_string(), changed, removed, networks: Vec::new() })
+    }
+
+    fn changed_networks(&self, old: &NetworkTable) -> io::Result<Vec<ChangedNetwork>> {
+        let mut changed = Vec::new();
+        for (key, row) in self.networks.changes_since(old) {
+            changed.push(ChangedNetwork { key: key.to_owned(), row: serde_json::to_vec(&row)? });
+        }
+        Ok(changed)
     }
 
     fn remove(&self) -> io::Result<()> {
@@ -262,6 +308,7 @@ fn split_frame(generation: u64, bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_rules::engine::networks::{NetworkContext, NetworkEvent, PoolSource};
     use pontoon_store::model::report::Row;
 
     use super::*;
@@ -300,6 +347,37 @@ mod tests {
 
         file.write(Some(&table(39)), &Table::default()).unwrap();
         assert_eq!(files(&folder).read().unwrap(), Some(Table::default()));
+    }
+
+    #[test]
+    fn the_rows_of_networks_wait_for_the_table_and_outlast_its_generations() {
+        let with_pools = |subnets: &[&str]| {
+            let view = &pontoon_rules::fixtures::small_state();
+            let context = NetworkContext { view, me: NodeId(2), now: view.clock };
+            let mut networks = NetworkTable::default();
+            for subnet in subnets {
+                networks.step(context, NetworkEvent::Offered(subnet.parse().unwrap(), PoolSource::Chosen));
+            }
+            Arc::new(networks)
+        };
+        let folder = tempfile::tempdir().unwrap();
+        let on_disk = || {
+            let mut file = files(&folder);
+            file.read().unwrap();
+            file.networks()
+        };
+
+        let mut file = files(&folder);
+        file.write_networks(None, with_pools(&["10.1.0.0/24"])).unwrap();
+        file.write(None, &table(0)).unwrap();
+        assert_eq!(on_disk(), with_pools(&["10.1.0.0/24"]));
+
+        file.write_networks(Some(&table(0)), with_pools(&["10.2.0.0/24"])).unwrap();
+        for version in 1..20 {
+            assert_eq!(on_disk(), with_pools(&["10.2.0.0/24"]));
+            file.write(Some(&table(version - 1)), &table(version)).unwrap();
+        }
+        assert!(file.generation > 1);
     }
 
     #[test]

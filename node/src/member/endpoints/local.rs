@@ -12,7 +12,6 @@ use pontoon_store::model::state::State;
 use tokio::sync::{Notify, OwnedMutexGuard, watch};
 use tokio::time::Instant;
 
-use super::refused::RefusedNetworks;
 use super::services::OwnServices;
 use crate::error::{DaemonError, ErrorKind};
 use crate::reconcile::PendingPass;
@@ -29,7 +28,6 @@ pub(crate) struct LocalEndpoints {
     pub(crate) services: OwnServices,
     /// Details of the containers that the rows lack. The engine's adapter writes them.
     pub(crate) details: watch::Sender<Arc<Details>>,
-    pub(crate) refused_networks: Mutex<RefusedNetworks>,
     facts: Mutex<Facts>,
     /// Wakes the collector when an attach or an ending is over.
     work_over: Notify,

@@ -50,7 +50,7 @@ pub struct Stock {
     /// True if the network is to go with this node's stopped containers.
     #[serde(default)]
     pub is_unwanted: bool,
-    /// First addresses of the pools that stand for the network's subnets in the engine's copy.
+    /// First addresses of the handles in a copy that an earlier release has recorded. The rows of networks have them now.
     pub handles: BTreeSet<IpAddr>,
     /// Addresses for containers. The first address has been free longest.
     pub(super) free: Vec<FreeAddress>,

@@ -1,0 +1,346 @@
+//! The networks of this host's engine, with one row for each (docs/decisions/networks.md). [`NetworkTable::step`] takes
+//! the engine's calls and its lists. The driver and the sync loop only record events, and ask the table.
+//!
+//! ```text
+//!          Offered           Created         the view has the copy
+//! (none) ─────────► pooled ──────────► new ───────────────────────► settled ◄── Listed ── (none)
+//!                                     │ ▲ │ Matched, Refused           │
+//!                                     │ └─┘                            │ Removing
+//!                                     └────────────► removed ◄─────────┘
+//! ```
+//!
+//! - `row`: a row, and the timers
+//! - `request`: a user's settings for a new network
+//! - `pools`: the meaning of a pool
+//! - `plan`: the steps of the sync loop, with the facts of the rows
+
+mod plan;
+mod pools;
+mod request;
+mod row;
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use ipnet::IpNet;
+use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::object::Network;
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+
+pub use self::plan::NetworkPlan;
+pub use self::pools::{PoolMeaning, listed_subnets};
+pub use self::request::NetworkRequest;
+pub use self::row::{NetworkRow, NewNetwork, PoolSource, Refusal};
+use self::row::{Phase, Vacancy};
+use super::Removal;
+use crate::containers::seen::SeenNetwork;
+
+/// Maximum length of the engine's id of a network, in bytes. The cluster refuses a longer id.
+const MAX_ID_BYTES: usize = 128;
+
+/// The networks of an engine that have Pontoon's driver. Copies share their unchanged rows.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NetworkTable {
+    /// Rows by the engine's id. A pool that has no network yet has its subnet as the key.
+    rows: BTreeMap<String, Arc<NetworkRow>>,
+    /// The network whose copy the daemon has ordered from the engine. Not on disk: the order ends with its connection.
+    ordered: Option<Arc<Network>>,
+}
+
+/// Everything outside the table that a decision depends on.
+#[derive(Debug, Clone, Copy)]
+pub struct NetworkContext<'a> {
+    /// The node's view.
+    pub view: &'a State,
+    /// The node.
+    pub me: NodeId,
+    /// Time of the node's host.
+    pub now: Timestamp,
+}
+
+/// Something that has happened to a network of the engine. A string is the engine's id of the network.
+#[derive(Debug, Clone)]
+pub enum NetworkEvent {
+    /// The engine has got a pool.
+    Offered(IpNet, PoolSource),
+    /// The engine no longer needs a pool.
+    Released(IpNet),
+    /// The daemon asks the engine for a copy of this network.
+    Ordered(Box<Network>),
+    /// The order is over. `None`: the engine has created no copy.
+    Delivered(Option<String>),
+    /// The engine creates a network with these pools.
+    Created(String, Vec<IpNet>, NewNetwork),
+    /// The driver has refused the creation.
+    Failed(String),
+    /// A new network has the name of this network of the cluster, and is to become its copy.
+    Matched(String, NetworkId),
+    /// The cluster refuses a new network.
+    Refused(String, Refusal),
+    /// The engine removes a network.
+    Removing(String),
+    /// The removed network was the copy of this network. The time of its absence begins now.
+    Vacated(String, NetworkId, Removal),
+    /// The driver no longer tries to remove the network from the cluster.
+    Removed(String),
+    /// The engine has these networks.
+    Listed(Vec<SeenNetwork>),
+}
+
+/// Result of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NetworkAnswer {
+    /// Nothing further.
+    Done,
+    /// No network has had the released pool, so its claim in the log can end.
+    Unclaimed,
+}
+
+impl NetworkTable {
+    /// Handles an event.
+    pub fn step(&mut self, context: NetworkContext<'_>, event: NetworkEvent) -> NetworkAnswer {
+        let now = context.now;
+        self.follow(context);
+
+        match event {
+            NetworkEvent::Offered(pool, source) => self.offer(pool, source, now),
+            NetworkEvent::Released(pool) => return self.release(pool),
+            NetworkEvent::Ordered(network) => self.ordered = Some(network.into()),
+            NetworkEvent::Delivered(copy) => self.deliver(copy.as_deref()),
+            NetworkEvent::Created(id, pools, new) => self.create(id, &pools, new),
+            NetworkEvent::Failed(id) => self.rows.retain(|key, row| *key != id || row.new_network().is_none()),
+            NetworkEvent::Matched(id, network) => self.change_new(&id, |new| new.namesake = Some(network.0)),
+            NetworkEvent::Refused(id, refusal) => self.change_new(&id, |new| new.refusal = Some(refusal)),
+            NetworkEvent::Removing(id) => self.begin_removal(id, context),
+            NetworkEvent::Vacated(id, network, removal) => self.vacate(&id, Vacancy::new(network, removal, now)),
+            NetworkEvent::Removed(id) => self.end_removal(&id),
+            NetworkEvent::Listed(networks) => self.list(&networks, now),
+        }
+        NetworkAnswer::Done
+    }
+
+    /// Applies the changes that follow from the view and from the time.
+    fn follow(&mut self, context: NetworkContext<'_>) {
+        let is_filled = |vacancy: &Vacancy| {
+            !context.view.networks.contains_key(&vacancy.network()) || self.has_copy(context, vacancy.network())
+        };
+
+        let mut changed = Vec::new();
+        for (id, row) in &self.rows {
+            match &row.phase {
+                Phase::New(_) if context.named_network(id).is_some() => changed.push((id.clone(), Phase::Settled)),
+                Phase::Removed { since, is_answered, vacancy: Some(vacancy) } if is_filled(vacancy) => {
+                    changed
+                        .push((id.clone(), Phase::Removed { since: *since, is_answered: *is_answered, vacancy: None }));
+                }
+                _ => {}
+            }
+        }
+
+        for (id, phase) in changed {
+            self.change(&id, |row| row.phase = phase);
+        }
+        self.rows.retain(|_, row| !row.is_over(context.now));
+    }
+
+    fn change(&mut self, id: &str, change: impl FnOnce(&mut NetworkRow)) {
+        if let Some(row) = self.rows.get_mut(id) {
+            change(Arc::make_mut(row));
+        }
+    }
+
+    /// Changes a network that the cluster has not accepted. After the loss of its row, such a network counts as settled.
+    fn change_new(&mut self, id: &str, change: impl FnOnce(&mut NewNetwork)) {
+        self.change(id, |row| {
+            if row.phase == Phase::Settled {
+                row.phase = Phase::New(Box::default());
+            }
+            if let Phase::New(new) = &mut row.phase {
+                change(new);
+            }
+        });
+    }
+
+    fn offer(&mut self, pool: IpNet, source: PoolSource, now: Timestamp) {
+        let key = pool.to_string();
+
+        // A subnet that the engine has named needs no record.
+        if source == PoolSource::Given {
+            self.rows.remove(&key);
+        } else {
+            self.rows.insert(key, NetworkRow::new(&[pool], Phase::Pooled { source, since: now.0 }));
+        }
+    }
+
+    /// The engine can release the pool of a removed network after a successor has claimed the same subnet. So a release
+    /// counts for a network first.
+    fn release(&mut self, subnet: IpNet) -> NetworkAnswer {
+        if let Some(row) = self.rows.values_mut().find(|row| row.has_to_release(subnet)) {
+            Arc::make_mut(row).released.push(subnet);
+            return NetworkAnswer::Done;
+        }
+        if self.ordered_with(subnet).is_some() {
+            return NetworkAnswer::Done;
+        }
+
+        self.rows.remove(&subnet.to_string());
+        NetworkAnswer::Unclaimed
+    }
+
+    /// A user's network can look like the ordered copy. Only the engine's answer tells which one needs no comparison.
+    fn deliver(&mut self, copy: Option<&str>) {
+        self.ordered = None;
+
+        if let Some(id) = copy.filter(|id| self.new_network(id).is_some()) {
+            self.change(id, |row| row.phase = Phase::Settled);
+        }
+    }
+
+    fn create(&mut self, id: String, pools: &[IpNet], new: NewNetwork) {
+        for pool in pools {
+            self.rows.remove(&pool.to_string());
+        }
+
+        if id.len() <= MAX_ID_BYTES {
+            self.rows.insert(id, NetworkRow::new(pools, Phase::New(Box::new(new))));
+        }
+    }
+
+    fn begin_removal(&mut self, id: String, context: NetworkContext<'_>) {
+        if id.len() > MAX_ID_BYTES || self.is_removed(&id) {
+            return;
+        }
+
+        // Compose removes a refused network for its next attempt, and then needs the free name.
+        let refused = self.refusal(context.view, &id).map(Refusal::existing);
+        let vacancy = refused.map(|existing| Vacancy::new(existing, Removal::Named, context.now));
+
+        let row = self.rows.entry(id).or_insert_with(|| NetworkRow::new(&[], Phase::Settled));
+        Arc::make_mut(row).phase = Phase::Removed { since: context.now.0, is_answered: false, vacancy };
+    }
+
+    fn vacate(&mut self, id: &str, new: Vacancy) {
+        self.change(id, |row| {
+            if let Phase::Removed { vacancy, .. } = &mut row.phase {
+                *vacancy = Some(new);
+            }
+        });
+    }
+
+    fn end_removal(&mut self, id: &str) {
+        self.change(id, |row| {
+            if let Phase::Removed { is_answered, .. } = &mut row.phase {
+                *is_answered = true;
+            }
+        });
+    }
+
+    /// Adds the networks that have no row, so that no lost row is lost for good, and marks the rows without a network.
+    fn list(&mut self, networks: &[SeenNetwork], now: Timestamp) {
+        let ours = networks.iter().filter(|network| network.ours);
+        let listed: BTreeMap<&String, &SeenNetwork> = ours.map(|network| (&network.id, network)).collect();
+
+        for (id, row) in self.rows.iter_mut().filter(|(_, row)| row.is_live()) {
+            let unlisted_since = (!listed.contains_key(id)).then(|| row.unlisted_since.unwrap_or(now.0));
+            if unlisted_since != row.unlisted_since {
+                Arc::make_mut(row).unlisted_since = unlisted_since;
+            }
+        }
+
+        for (id, network) in listed {
+            let settled = || NetworkRow::new(&Vec::from_iter(listed_subnets(network)), Phase::Settled);
+            self.rows.entry(id.clone()).or_insert_with(settled);
+        }
+    }
+
+    /// Returns the rows that differ from those of an earlier table, for the disk. `None`: the row is gone.
+    pub fn changes_since<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = (&'a str, Option<&'a NetworkRow>)> {
+        let changed = self.rows.iter().filter(|(key, row)| old.rows.get(*key) != Some(row));
+        let gone = old.rows.keys().filter(|key| !self.rows.contains_key(*key));
+
+        changed.map(|(key, row)| (key.as_str(), Some(&**row))).chain(gone.map(|key| (key.as_str(), None)))
+    }
+
+    /// Repeats a change of [`Self::changes_since`].
+    pub fn apply(&mut self, key: String, row: Option<NetworkRow>) {
+        match row {
+            Some(row) => self.rows.insert(key, Arc::new(row)),
+            None => self.rows.remove(&key),
+        };
+    }
+}
+
+impl NetworkTable {
+    /// Returns whether the engine has a network of the cluster. The view can still have a removed copy, or the copy of a
+    /// disk that was wiped.
+    pub fn has_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
+        let copy = context.view.engine_networks.get(&(network, context.me));
+        let Some(row) = copy.and_then(|copy| self.rows.get(&copy.id)) else { return false };
+
+        // The engine lists a new network only a moment after its creation.
+        row.new_network().is_some() || (row.is_live() && row.unlisted_since.is_none())
+    }
+
+    /// Returns a network that the cluster has not accepted yet.
+    pub fn new_network(&self, id: &str) -> Option<&NewNetwork> {
+        self.rows.get(id)?.new_network()
+    }
+
+    /// Returns whether the sync loop has yet to tell which network of the cluster a network of the engine is.
+    pub fn awaits_report(&self, view: &State, id: &str) -> bool {
+        let Some(row) = self.rows.get(id) else { return false };
+        let may_be_ordered = row.pools.iter().any(|pool| self.ordered_with(*pool).is_some());
+
+        may_be_ordered || row.new_network().is_some_and(|new| new.refusal(view).is_none())
+    }
+
+    /// Returns the ordered network if it has a subnet. The cluster may have removed the network meanwhile.
+    pub fn ordered_with(&self, subnet: IpNet) -> Option<&Network> {
+        self.ordered.as_deref().filter(|network| pools::has_subnet(network, subnet))
+    }
+
+    /// Returns why the cluster refuses a network of the engine.
+    pub fn refusal(&self, view: &State, id: &str) -> Option<&Refusal> {
+        self.new_network(id)?.refusal(view)
+    }
+
+    /// Returns the refusals of the networks that the engine lists.
+    pub fn refusals<'a>(&'a self, view: &'a State) -> impl Iterator<Item = &'a Refusal> {
+        let listed = self.rows.values().filter(|row| row.unlisted_since.is_none());
+        listed.filter_map(|row| row.new_network()?.refusal(view))
+    }
+
+    /// Returns whether the engine has announced the removal of a network.
+    fn is_removed(&self, id: &str) -> bool {
+        self.rows.get(id).is_some_and(|row| matches!(row.phase, Phase::Removed { .. }))
+    }
+
+    /// Returns whether the driver has answered the removal of the copy that the view has of a network.
+    pub fn has_removed_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
+        let copy = context.view.engine_networks.get(&(network, context.me));
+        let row = copy.and_then(|copy| self.rows.get(&copy.id));
+        row.is_some_and(|row| matches!(row.phase, Phase::Removed { is_answered: true, .. }))
+    }
+
+    /// Returns the cause for which the engine lacks a network, if a user has removed its copy.
+    pub fn removal_of(&self, network: NetworkId) -> Option<Removal> {
+        self.vacancy(network).map(Vacancy::removal)
+    }
+
+    /// Returns the latest removal of a network's copy.
+    fn vacancy(&self, network: NetworkId) -> Option<&Vacancy> {
+        self.vacancies().filter(|vacancy| vacancy.network() == network).max_by_key(|vacancy| vacancy.since)
+    }
+
+    fn vacancies(&self) -> impl Iterator<Item = &Vacancy> {
+        self.rows.values().filter_map(|row| row.vacancy())
+    }
+}
+
+impl<'a> NetworkContext<'a> {
+    /// Returns the network whose copy has this id of the engine, if its name is final.
+    fn named_network(self, id: &str) -> Option<&'a Network> {
+        self.view.network_of_engine(self.me, id).filter(|network| !network.provisional)
+    }
+}

@@ -1,0 +1,141 @@
+//! The steps of the sync loop, with the facts of the rows. The driver's calls can be newer than the engine's list.
+
+use std::borrow::Cow;
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use pontoon_model::id::NetworkId;
+use pontoon_model::object::{EngineNetwork, Network};
+
+use super::row::{Vacancy, age};
+use super::{NetworkContext, NetworkTable};
+use crate::containers::seen::SeenEngine;
+use crate::engine::{EnginePlan, EngineStep, Orphan, absence, is_of_older_compose, plan, withheld};
+
+/// Result of a comparison between an engine, its rows and the cluster.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct NetworkPlan {
+    /// The work that is due now.
+    pub due: EnginePlan,
+    /// Time until the engine gets the next network that is held back.
+    pub delay: Option<Duration>,
+}
+
+impl NetworkTable {
+    /// Plans the steps of the sync loop. `has_majority`: the log answers.
+    pub fn plan(&self, context: NetworkContext<'_>, seen: &SeenEngine, has_majority: bool) -> NetworkPlan {
+        let seen = self.corrected(context, seen);
+        let mut due = plan(context.view, context.me, &seen);
+        self.plan_replacements(context, &seen, has_majority, &mut due.orphans);
+
+        let mut delays = Vec::new();
+        due.steps.retain(|step| match step {
+            EngineStep::Create(network) => {
+                let delay = self.delay(context, network, &seen);
+                let problem = self.blocked_subnet(context, network);
+                let is_due = delay.is_none() && problem.is_none();
+
+                delays.extend(delay);
+                due.problems.extend(problem);
+                is_due
+            }
+            EngineStep::Name { id, .. } | EngineStep::Report(EngineNetwork { id, .. }) => {
+                self.refusal(context.view, id).is_none()
+            }
+            _ => true,
+        });
+
+        NetworkPlan { due, delay: delays.into_iter().min() }
+    }
+
+    /// Returns the engine's list without the removed networks, and with the marks of a copy on the matched ones. A
+    /// removed network with reported containers stays: the sync loop must first report that the containers are gone.
+    fn corrected<'a>(&self, context: NetworkContext<'_>, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
+        let NetworkContext { view, me, .. } = context;
+        let has_containers = |id: &str| {
+            view.engine_networks.values().any(|copy| copy.node == me && copy.id == id && !copy.containers.is_empty())
+        };
+
+        let mut networks = seen.networks.clone();
+        networks.retain(|listed| !self.is_removed(&listed.id) || has_containers(&listed.id));
+
+        for listed in &mut networks {
+            if let Some(network) = self.new_network(&listed.id).and_then(|new| new.meant_for(view, &listed.name)) {
+                listed.made_for = Some(network);
+                listed.cluster = view.cluster.as_ref().map(|cluster| cluster.id);
+            }
+        }
+
+        // A copy costs time for each container.
+        if networks == seen.networks {
+            Cow::Borrowed(seen)
+        } else {
+            Cow::Owned(SeenEngine { networks, ..seen.clone() })
+        }
+    }
+
+    /// Counts each unused copy with a false pool as lost, so that the engine gets a copy with the real subnets. Without a
+    /// majority, the daemon removes no network, so the copy must stay.
+    fn plan_replacements(
+        &self,
+        context: NetworkContext<'_>,
+        seen: &SeenEngine,
+        has_majority: bool,
+        orphans: &mut BTreeSet<Orphan>,
+    ) {
+        let networks = context.view.networks.keys().copied();
+        let has_false_copy =
+            |network: &NetworkId| self.has_false_pool(context, *network) && self.has_copy(context, *network);
+
+        for network in networks.filter(has_false_copy) {
+            let copy = &context.view.engine_networks[&(network, context.me)];
+            let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
+
+            if has_majority && attachments.all(|attachment| attachment.network != copy.id) {
+                orphans.insert(Orphan::Lost(network));
+            } else {
+                orphans.remove(&Orphan::Lost(network));
+            }
+        }
+    }
+
+    /// Returns how much longer the engine stays without a network. Compose misses its own settings if the network arrives
+    /// while Compose is about to create it.
+    fn delay(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<Duration> {
+        let remaining =
+            |vacancy: &Vacancy| absence(network, vacancy.removal(), seen).checked_sub(age(vacancy.since, context.now));
+        let absent = self.vacancy(network.id).and_then(remaining).filter(|delay| !delay.is_zero());
+
+        withheld(context.view, context.me, network, context.now).max(absent)
+    }
+
+    /// Returns the problem if a subnet of a missing network is a false pool of another network.
+    fn blocked_subnet(&self, context: NetworkContext<'_>, network: &Network) -> Option<String> {
+        network.subnets.iter().find_map(|subnet| {
+            let other = &self.with_false_pool(context, subnet.cidr)?.name;
+            Some(format!(
+                "the engine cannot get network {}, because it keeps the subnet {} for network {other}: remove this host's \
+                 containers on {other} and create them again, for example with docker compose down and up",
+                network.name, subnet.cidr
+            ))
+        })
+    }
+
+    /// Returns a warning for each network that stays out of the engine for minutes.
+    pub fn vacancy_warnings(&self, context: NetworkContext<'_>) -> Vec<String> {
+        let NetworkContext { view, me, .. } = context;
+        let vacant: BTreeSet<NetworkId> = self.vacancies().map(Vacancy::network).collect();
+        let missing = vacant.iter().filter(|id| !view.engine_networks.contains_key(&(**id, me)));
+        let networks = missing.filter_map(|id| view.networks.get(id));
+
+        networks.filter(|network| is_of_older_compose(network)).map(vacancy_warning).collect()
+    }
+}
+
+fn vacancy_warning(network: &Network) -> String {
+    format!(
+        "network {} is missing in Docker since its removal there, although the cluster still uses it; run docker \
+         compose up for its project, or wait for its return",
+        network.name
+    )
+}

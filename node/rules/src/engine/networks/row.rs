@@ -1,0 +1,217 @@
+//! A row of the table of networks. The names of the fields and of the variants are on disk.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use ipnet::IpNet;
+use pontoon_model::id::NetworkId;
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::NetworkRequest;
+use crate::engine::Removal;
+
+/// Every period after which a row ends. No order of events depends on them.
+#[derive(Debug, Clone, Copy)]
+enum Timer {
+    /// From the engine's request for a pool until the engine has given the network up.
+    Pooled,
+    /// From the end of a network until its last call to the driver, and the last list that has the network.
+    Ended,
+}
+
+impl Timer {
+    fn is_over(self, since: u64, now: Timestamp) -> bool {
+        let period = match self {
+            Self::Pooled => Duration::from_secs(60),
+            Self::Ended => Duration::from_secs(20),
+        };
+        age(since, now) >= period
+    }
+}
+
+/// Returns the time since a moment. A clock that was set back ends a period, and does not lengthen it.
+pub(super) fn age(since: u64, now: Timestamp) -> Duration {
+    Duration::from_millis(now.0.abs_diff(since))
+}
+
+/// A network of the engine, or a pool for one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NetworkRow {
+    /// Subnets that the engine has for the network. They can differ from those of the cluster's network.
+    pub(super) pools: Vec<IpNet>,
+    /// Pools that the engine has released. It can do so before it announces the removal of the network.
+    pub(super) released: Vec<IpNet>,
+    pub(super) phase: Phase,
+    /// Time of the first list without the network.
+    pub(super) unlisted_since: Option<u64>,
+}
+
+/// The progress of a row.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum Phase {
+    /// The engine has a pool, and is about to create a network.
+    Pooled { source: PoolSource, since: u64 },
+    /// The engine has created the network, and the cluster has not accepted it.
+    New(Box<NewNetwork>),
+    /// The view alone tells which network of the cluster this is, if any.
+    Settled,
+    /// The engine has announced the removal. `is_answered`: the driver has handled the removal.
+    Removed { since: u64, is_answered: bool, vacancy: Option<Vacancy> },
+}
+
+/// The origin of a pool's subnet.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum PoolSource {
+    /// The engine has named the subnet.
+    Given,
+    /// The cluster has chosen the subnet.
+    Chosen,
+    /// The host has chosen a handle, because the cluster had no majority.
+    Handle,
+}
+
+/// A network of the engine that the cluster has not accepted.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct NewNetwork {
+    /// `None`: the request is unknown, or is no user's.
+    pub(super) request: Option<NetworkRequest>,
+    /// Network of the cluster that has a requested subnet or the requested VNI. The new network must have its name.
+    pub(super) original: Option<u64>,
+    /// Network of the cluster whose copy the new network is to become.
+    pub(super) namesake: Option<u64>,
+    /// True if a pool is a handle. The log then knows nothing of the new network.
+    pub(super) has_handles: bool,
+    pub(super) refusal: Option<Refusal>,
+}
+
+impl NewNetwork {
+    /// Returns a network that relies on nothing in the cluster.
+    pub fn requested(request: NetworkRequest, has_handles: bool) -> Self {
+        Self { request: Some(request), has_handles, ..Self::default() }
+    }
+
+    /// Records the network of the cluster that has a requested subnet or the requested VNI.
+    #[must_use]
+    pub fn with_original(self, original: Option<NetworkId>) -> Self {
+        Self { original: original.map(|network| network.0), ..self }
+    }
+
+    /// Makes the network a copy of its original, if the names turn out to be equal.
+    #[must_use]
+    pub fn as_copy(self) -> Self {
+        Self { namesake: self.original, ..self }
+    }
+
+    /// Returns the user's settings.
+    pub fn request(&self) -> Option<&NetworkRequest> {
+        self.request.as_ref()
+    }
+
+    /// Returns the network of the cluster whose name the new network must have.
+    pub fn original(&self) -> Option<NetworkId> {
+        self.original.map(NetworkId)
+    }
+
+    /// Returns whether a pool is a handle.
+    pub fn has_handles(&self) -> bool {
+        self.has_handles
+    }
+
+    /// Returns the network whose copy this network with the name `name` is to become.
+    pub fn meant_for(&self, view: &State, name: &str) -> Option<NetworkId> {
+        let by_name = view.network_named(name).filter(|_| self.has_handles).map(|network| network.id);
+        by_name.or(self.namesake.map(NetworkId))
+    }
+
+    /// Returns the refusal, as long as the cluster has the network that has caused it.
+    pub(super) fn refusal(&self, view: &State) -> Option<&Refusal> {
+        self.refusal.as_ref().filter(|refusal| view.networks.contains_key(&refusal.existing()))
+    }
+}
+
+/// The reason why the cluster's network with the same name cannot get the settings of a new network. No container
+/// starts on the new network.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Refusal {
+    existing: u64,
+    /// The network and the reason.
+    pub message: String,
+    /// The cure.
+    pub hint: String,
+}
+
+impl Refusal {
+    /// Returns a refusal because of the network `existing`.
+    pub fn new(existing: NetworkId, message: String, hint: String) -> Self {
+        Self { existing: existing.0, message, hint }
+    }
+
+    pub(super) fn existing(&self) -> NetworkId {
+        NetworkId(self.existing)
+    }
+}
+
+impl From<&Refusal> for Rejection {
+    fn from(refusal: &Refusal) -> Self {
+        Self::new(Reason::NetworkInUse, &refusal.message, &refusal.hint)
+    }
+}
+
+/// The absence of a network whose copy a user has removed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Vacancy {
+    network: u64,
+    is_pruned: bool,
+    pub(super) since: u64,
+}
+
+impl Vacancy {
+    pub(super) fn new(network: NetworkId, removal: Removal, now: Timestamp) -> Self {
+        Self { network: network.0, is_pruned: removal == Removal::Pruned, since: now.0 }
+    }
+
+    pub(super) fn network(&self) -> NetworkId {
+        NetworkId(self.network)
+    }
+
+    pub(super) fn removal(&self) -> Removal {
+        if self.is_pruned { Removal::Pruned } else { Removal::Named }
+    }
+}
+
+impl NetworkRow {
+    pub(super) fn new(pools: &[IpNet], phase: Phase) -> Arc<Self> {
+        Arc::new(Self { pools: pools.to_vec(), released: Vec::new(), phase, unlisted_since: None })
+    }
+
+    /// Returns whether the engine has created the network, and has announced no removal.
+    pub(super) fn is_live(&self) -> bool {
+        matches!(self.phase, Phase::New(_) | Phase::Settled)
+    }
+
+    pub(super) fn new_network(&self) -> Option<&NewNetwork> {
+        if let Phase::New(new) = &self.phase { Some(new) } else { None }
+    }
+
+    pub(super) fn vacancy(&self) -> Option<&Vacancy> {
+        if let Phase::Removed { vacancy, .. } = &self.phase { vacancy.as_ref() } else { None }
+    }
+
+    /// Returns whether the engine's next release of a pool can belong to this network.
+    pub(super) fn has_to_release(&self, pool: IpNet) -> bool {
+        let is_network = !matches!(self.phase, Phase::Pooled { .. });
+        is_network && self.pools.contains(&pool) && !self.released.contains(&pool)
+    }
+
+    /// Returns whether no decision needs the row any more.
+    pub(super) fn is_over(&self, now: Timestamp) -> bool {
+        match self.phase {
+            Phase::Pooled { since, .. } => Timer::Pooled.is_over(since, now),
+            Phase::New(_) | Phase::Settled => self.unlisted_since.is_some_and(|since| Timer::Ended.is_over(since, now)),
+            Phase::Removed { since, vacancy, .. } => vacancy.is_none() && Timer::Ended.is_over(since, now),
+        }
+    }
+}

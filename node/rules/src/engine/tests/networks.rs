@@ -1,0 +1,225 @@
+//! Tests of the rows of an engine's networks. The daemon restarts after each event.
+
+use ipnet::IpNet;
+use pontoon_model::object::WrittenSubnet;
+
+use super::*;
+use crate::containers::compose;
+use crate::engine::networks::{
+    NetworkAnswer, NetworkContext, NetworkEvent, NetworkPlan, NetworkTable, NewNetwork, PoolMeaning, PoolSource,
+    Refusal,
+};
+
+const COPY: &str = "0123456789abcdef";
+
+/// A host whose cluster has the network `app` with the subnet 10.0.0.0/24.
+struct Host {
+    world: World,
+    rows: NetworkTable,
+    app: Network,
+}
+
+impl Host {
+    fn new() -> Self {
+        let mut world = World::new();
+        let app = world.network("app");
+        Self { world, rows: NetworkTable::default(), app }
+    }
+
+    /// The engine has a copy of `app` with the false pool 10.0.1.0/24. Only the engine knows the pool.
+    fn with_false_pool() -> Self {
+        let mut host = Self::new();
+        host.world.reported(host.world.me, &host.app, COPY, &["web"]);
+        host.record(NetworkEvent::Listed(vec![listed(COPY, "app", 1)]));
+        host
+    }
+
+    fn context(&self) -> NetworkContext<'_> {
+        NetworkContext { view: &self.world.state, me: self.world.me, now: self.world.now }
+    }
+
+    /// Records an event, and keeps only what the disk has afterwards.
+    fn record(&mut self, event: NetworkEvent) -> NetworkAnswer {
+        let mut changed = self.rows.clone();
+        let answer = changed.step(self.context(), event);
+
+        let before = self.rows.clone();
+        for (key, row) in changed.changes_since(&before) {
+            self.rows.apply(key.to_owned(), serde_json::from_str(&serde_json::to_string(&row).unwrap()).unwrap());
+        }
+        answer
+    }
+
+    fn meaning(&self, number: u8) -> PoolMeaning {
+        self.rows.meaning(self.context(), pool(number))
+    }
+
+    fn plan(&self, networks: Vec<SeenNetwork>, containers: Vec<SeenContainer>, has_majority: bool) -> NetworkPlan {
+        self.rows.plan(self.context(), &SeenEngine { networks, containers, ..SeenEngine::default() }, has_majority)
+    }
+
+    /// Returns the seconds until an empty engine gets `app`.
+    fn absence(&self) -> Option<u64> {
+        self.plan(Vec::new(), Vec::new(), true).delay.map(|delay| delay.as_secs_f64().round() as u64)
+    }
+
+    /// Gives `app` the labels of a recent Compose, long after its creation.
+    fn use_compose(&mut self) {
+        let labels = [compose::PROJECT, "com.docker.compose.config-hash"].map(|key| (key.to_owned(), "x".to_owned()));
+        self.world.state.networks.get_mut(&self.app.id).unwrap().labels = labels.into();
+        self.world.now += Duration::from_secs(3600);
+    }
+}
+
+fn pool(number: u8) -> IpNet {
+    format!("10.0.{number}.0/24").parse().unwrap()
+}
+
+fn listed(id: &str, name: &str, number: u8) -> SeenNetwork {
+    let subnet = WrittenSubnet { subnet: pool(number).to_string(), ..WrittenSubnet::default() };
+    SeenNetwork { written: EngineSpec { subnets: vec![subnet], ..EngineSpec::default() }, ..own(id, name) }
+}
+
+fn created(id: &str, number: u8, has_handles: bool) -> NetworkEvent {
+    let new = NewNetwork::requested((&CreateNetwork::default()).into(), has_handles);
+    NetworkEvent::Created(id.to_owned(), vec![pool(number)], new)
+}
+
+#[test]
+fn a_false_pool_means_the_network_of_its_copy_also_when_another_network_has_the_subnet() {
+    let mut host = Host::with_false_pool();
+    assert_eq!(host.meaning(1), PoolMeaning::Network(host.app.id));
+
+    let other = host.world.network("other");
+    assert_eq!(other.subnets[0].cidr, pool(1));
+    assert_eq!(host.meaning(1), PoolMeaning::Network(host.app.id));
+
+    let planned = host.plan(vec![listed(COPY, "app", 1)], vec![container("web", &[(COPY, "")])], true).due;
+    assert_eq!(planned.steps, []);
+    assert!(planned.problems[0].contains("cannot get network other"), "{planned:?}");
+}
+
+#[test]
+fn an_unused_copy_with_a_false_pool_is_replaced_only_with_a_majority() {
+    let host = Host::with_false_pool();
+    let orphans =
+        |containers, has_majority| host.plan(vec![listed(COPY, "app", 1)], containers, has_majority).due.orphans;
+
+    assert_eq!(orphans(Vec::new(), true), [Orphan::Lost(host.app.id)].into());
+    assert_eq!(orphans(Vec::new(), false), [].into());
+    assert_eq!(orphans(vec![container("web", &[(COPY, "")])], true), [].into());
+}
+
+#[test]
+fn a_handle_gives_addresses_once_its_network_is_a_copy() {
+    let mut host = Host::new();
+    assert_eq!(host.meaning(9), PoolMeaning::Unknown);
+
+    host.record(NetworkEvent::Offered(pool(9), PoolSource::Handle));
+    assert_eq!(host.meaning(9), PoolMeaning::Offered);
+
+    host.record(created(COPY, 9, true));
+    assert_eq!(host.meaning(9), PoolMeaning::Unnamed);
+    assert!(host.rows.awaits_report(&host.world.state, COPY));
+
+    let planned = host.plan(vec![listed(COPY, "app", 9)], Vec::new(), false).due;
+    let [EngineStep::Report(copy)] = &planned.steps[..] else { panic!("{planned:?}") };
+    host.world.ok(Command::ReportEngineNetwork(copy.clone()));
+    assert_eq!(host.meaning(9), PoolMeaning::Network(host.app.id));
+
+    host.world.ok(Command::RemoveNetwork { network: host.app.id });
+    host.rows = NetworkTable::default();
+    host.record(NetworkEvent::Listed(vec![listed(COPY, "app", 9)]));
+    assert_eq!(host.meaning(9), PoolMeaning::Stranded);
+}
+
+#[test]
+fn the_copy_of_a_wiped_disk_is_no_copy() {
+    let mut host = Host::with_false_pool();
+    assert!(host.rows.has_copy(host.context(), host.app.id));
+
+    host.record(NetworkEvent::Listed(Vec::new()));
+    assert!(!host.rows.has_copy(host.context(), host.app.id));
+    assert!(!NetworkTable::default().has_copy(host.context(), host.app.id));
+}
+
+#[test]
+fn the_late_release_of_a_removed_network_leaves_the_claim_of_its_successor() {
+    let mut host = Host::with_false_pool();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    host.record(NetworkEvent::Removed(COPY.to_owned()));
+    host.record(NetworkEvent::Offered(pool(1), PoolSource::Chosen));
+
+    assert_eq!(host.record(NetworkEvent::Released(pool(1))), NetworkAnswer::Done);
+    assert_eq!(host.rows.source_of(pool(1)), PoolSource::Chosen);
+    assert_eq!(host.record(NetworkEvent::Released(pool(1))), NetworkAnswer::Unclaimed);
+    assert_eq!(host.meaning(1), PoolMeaning::Unknown);
+}
+
+#[test]
+fn a_removed_network_of_compose_stays_away_for_its_time_and_leaves_no_row() {
+    let mut host = Host::with_false_pool();
+    host.use_compose();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, Removal::Named));
+    host.record(NetworkEvent::Removed(COPY.to_owned()));
+    assert!(host.rows.has_removed_copy(host.context(), host.app.id));
+
+    host.world.ok(gone(host.app.id, host.world.me));
+    assert_eq!(host.absence(), Some(13));
+
+    // An older list still has the removed network.
+    host.world.now += Duration::from_secs(30);
+    let planned = host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true);
+    assert!(matches!(planned.due.steps[..], [EngineStep::Create(_)]), "{planned:?}");
+
+    let mut expected = NetworkTable::default();
+    let list = NetworkEvent::Listed(vec![listed("new", "app", 0)]);
+    expected.step(host.context(), list.clone());
+    host.world.reported(host.world.me, &host.app, "new", &[]);
+    host.record(list.clone());
+    host.record(list);
+    assert_eq!(host.rows, expected);
+}
+
+#[test]
+fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
+    let mut host = Host::new();
+    host.use_compose();
+    host.record(created(COPY, 1, false));
+    host.world.made(host.world.me, COPY).unwrap();
+    let steps = |host: &Host| host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due.steps;
+    assert!(matches!(steps(&host)[..], [EngineStep::Name { .. }]));
+
+    let refusal = Refusal::new(host.app.id, "differs".to_owned(), "undo".to_owned());
+    host.record(NetworkEvent::Refused(COPY.to_owned(), refusal.clone()));
+    assert_eq!(host.meaning(1), PoolMeaning::Refused(refusal));
+    assert_eq!(steps(&host), []);
+
+    // The refusal ends with either network.
+    let mut without_app = host.world.state.clone();
+    without_app.networks.remove(&host.app.id);
+    assert_eq!(host.rows.refusals(&without_app).count(), 0);
+
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    assert_eq!(host.rows.refusals(&host.world.state).count(), 0);
+    assert_eq!(host.absence(), Some(13));
+}
+
+#[test]
+fn only_the_delivered_copy_needs_no_comparison_of_its_settings() {
+    let host = Host::new();
+    let mut rows = NetworkTable::default();
+    for event in
+        [NetworkEvent::Ordered(Box::new(host.app.clone())), created("own", 0, false), created("user", 0, false)]
+    {
+        rows.step(host.context(), event);
+    }
+    rows.step(host.context(), NetworkEvent::Removing("own".to_owned()));
+    assert!(rows.awaits_report(&host.world.state, "own"), "the removal must find the network of the copy");
+
+    rows.step(host.context(), created("own", 0, false));
+    rows.step(host.context(), NetworkEvent::Delivered(Some("own".to_owned())));
+    assert!(rows.new_network("own").is_none() && rows.new_network("user").is_some());
+    assert!(rows.ordered_with(pool(0)).is_none());
+}
