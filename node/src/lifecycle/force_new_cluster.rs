@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_proto::{JoinToken, v1};
+use pontoon_rules::engine::named_networks;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::apply::{FirstNode, Refounding};
 use pontoon_store::model::object::Node;
@@ -71,7 +72,7 @@ pub async fn restore(
         old_cluster_id: old.cluster.as_ref().map(|cluster| cluster.id.to_string()).unwrap_or_default(),
         index: old.applied_index.0,
         time_ms: old.clock.0,
-        networks: count(old.networks.len()),
+        networks: count(named_networks(&old).count()),
         nodes: count(old.nodes.len()),
         ..v1::RestoreResponse::default()
     };
@@ -252,7 +253,7 @@ fn preview(member: &Member, latest: &State, unconfirmed: u64) -> v1::RecoverResp
         index: latest.applied_index.0,
         time_ms: latest.clock.0,
         unconfirmed,
-        networks: count(latest.networks.len()),
+        networks: count(named_networks(latest).count()),
         endpoints: count(member.view().containers_of_node(member.node()).count()),
         removed: removed.collect(),
         warnings,

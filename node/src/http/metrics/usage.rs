@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use pontoon_proto::{ShortName, v1};
+use pontoon_rules::engine::named_networks;
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::policy::PolicyMode;
@@ -41,16 +42,14 @@ pub(super) struct Usage {
 impl Usage {
     /// Counts the objects in a state.
     pub(super) fn of(state: &State) -> Self {
-        let encrypted = state
-            .networks
-            .values()
-            .map(|network| (network.name.clone(), network.encrypted && network.switch.is_none()));
+        let encrypted =
+            named_networks(state).map(|network| (network.name.clone(), network.encrypted && network.switch.is_none()));
         let endpoints =
             state.endpoints.values().map(|endpoint| (endpoint.network, v1::EndpointState::from(endpoint.state)));
         let leases = state.leases.values().map(|lease| (lease.network, lease_state(lease, state.clock)));
 
         Self {
-            networks: state.networks.len(),
+            networks: named_networks(state).count(),
             listings: state.listings.len(),
             encrypted: encrypted.collect(),
             endpoints: count(state, endpoints),
@@ -71,9 +70,9 @@ fn count<S: TryFrom<i32> + Into<i32> + ShortName>(
     }
 
     let mut series = ByNetwork::new();
-    for (id, network) in state.networks.iter() {
+    for network in named_networks(state) {
         for (number, state_name) in states::<S>() {
-            let count = counts.get(&(*id, number)).copied().unwrap_or(0);
+            let count = counts.get(&(network.id, number)).copied().unwrap_or(0);
             series.insert(NetworkAndState { network: network.name.clone(), state: state_name }, count);
         }
     }
@@ -121,7 +120,7 @@ pub(super) struct PolicyUsage {
 
 impl AccessUsage {
     pub(super) fn of(drops: &Drops, state: &State) -> Self {
-        let policies = state.networks.values().filter(|network| network.is_policed()).map(|network| PolicyUsage {
+        let policies = named_networks(state).filter(|network| network.is_policed()).map(|network| PolicyUsage {
             network: network.name.clone(),
             mode: network.policy(),
             rules: state.rules_of(network.id).count() as u64,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_proto::{ShortName, v1};
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::engine::named_networks;
 use pontoon_rules::features::policy::Policy;
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::EndpointId;
@@ -210,7 +211,7 @@ fn networks(
     }
 
     let mut networks = Vec::new();
-    for network in state.networks.values() {
+    for network in named_networks(state) {
         let (policy, _warnings) = Policy::of(state, network, facts, stopped).view(|_| true);
         networks.push(NetworkItem {
             network: network.into(),

@@ -67,6 +67,15 @@ fn cluster(hosts: u8, networks: usize, containers_each: usize) -> State {
     state
 }
 
+#[test]
+fn a_network_without_its_name_is_not_on_the_page() {
+    let mut state = cluster(2, 2, 0);
+    state.networks.values_mut().last().unwrap().provisional = true;
+
+    let inventory = Inventory::of(&state, &[], &ContainerFacts::default(), &BTreeSet::new());
+    assert_eq!(Vec::from_iter(inventory.networks.iter().map(|item| &*item.network.name)), ["app1"]);
+}
+
 /// Returns the view of the first host. The last host is down, and the path from the second to the middle host is broken.
 fn snapshot(state: &State) -> Snapshot {
     let ids = Vec::from_iter(state.nodes.keys().map(|id| id.0));

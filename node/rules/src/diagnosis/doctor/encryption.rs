@@ -13,6 +13,7 @@ use super::{Check, Finding, count};
 use crate::containers::labels::keys::RELAY_LABEL;
 use crate::dataplane::object::device_name;
 use crate::dataplane::wireguard::{TunnelTest, own};
+use crate::engine::named_networks;
 use crate::features::switching::missing_handshakes;
 
 /// Returns the names of the nodes. `None`: there are no nodes.
@@ -55,7 +56,7 @@ pub fn encryption(state: &State) -> Vec<Finding> {
     }
 
     let remote: Vec<&Node> = state.nodes.values().filter(|node| !node.is_direct()).collect();
-    for network in state.networks.values().filter(|network| !network.encrypted) {
+    for network in named_networks(state).filter(|network| !network.encrypted) {
         let is_on = |node: &&Node| state.networks_of_node(node.id).contains(&network.id);
         if let Some(finding) = plain_across_nat(state, network, remote.iter().copied().filter(is_on)) {
             found.push(finding);

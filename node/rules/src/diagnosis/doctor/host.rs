@@ -12,6 +12,7 @@ use super::firewall::{forward_with_iptables, open_forwarding};
 use super::{Check, Finding, Offload, Severity};
 use crate::dataplane::egress::{DOCKER_GATEWAY, enable_forwarding, lacking_ipv6};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
+use crate::engine::named_networks;
 
 /// Cure for a Docker host that does not forward IPv4.
 pub(super) const ENABLE_FORWARDING: &str =
@@ -197,7 +198,7 @@ pub fn vxlan_port(
 ) -> Vec<Finding> {
     let mut found = vec![port_use(port, underlay, holders).about(format!("{port}/udp"))];
 
-    for network in state.into_iter().flat_map(|state| state.networks.values()) {
+    for network in state.into_iter().flat_map(named_networks) {
         let rival = devices.iter().find(|device| device.port == port && device.vni == network.vni.get());
         let Some(device) = rival else { continue };
 

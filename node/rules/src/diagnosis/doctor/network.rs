@@ -9,6 +9,7 @@ use super::cluster::ClusterView;
 use super::{Check, Finding, count};
 use crate::dataplane::egress::{DOCKER_GATEWAY, overlaps};
 use crate::dataplane::observed::{ENGINE_NETWORK, HostFacts};
+use crate::engine::named_networks;
 
 /// Checks whether the networks' packets fit through the underlay of this node and of all ready nodes.
 pub fn mtu(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
@@ -23,7 +24,7 @@ pub fn mtu(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
     let mut found = Vec::new();
 
     for (name, mtu) in std::iter::once((me.name.as_str(), facts.underlay_mtu)).chain(ready.iter().copied()) {
-        let large = view.state.networks.values().filter(|network| network.mtu + view.state.overhead_of(network) > mtu);
+        let large = named_networks(view.state).filter(|network| network.mtu + view.state.overhead_of(network) > mtu);
         found.extend(too_large(view.state, &large.collect::<Vec<_>>(), name, mtu));
     }
 
@@ -42,7 +43,7 @@ pub fn mtu(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
             "the underlay has MTU {} here and on {}: the packets of {} fit, with {overhead} bytes for VXLAN",
             facts.underlay_mtu,
             count(ready.len(), "other node"),
-            count(view.state.networks.len(), "network")
+            count(named_networks(view.state).count(), "network")
         );
         found.push(Finding::ok(Check::Mtu, evidence));
     }
@@ -92,7 +93,7 @@ pub(super) fn lower_mtus(state: &State, networks: &[&Network], path: u32) -> Str
 /// Checks whether a route of this host or of a ready node overlaps a network.
 pub fn routes(view: &ClusterView<'_>, facts: &HostFacts) -> Vec<Finding> {
     let mut subnets = Vec::new();
-    for network in view.state.networks.values() {
+    for network in named_networks(view.state) {
         subnets.extend(network.subnets.iter().map(|subnet| NetworkSubnet { network, cidr: subnet.cidr }));
     }
 

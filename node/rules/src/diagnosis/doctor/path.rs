@@ -1,5 +1,6 @@
 //! Checks of the path MTU to the other nodes.
 
+use crate::engine::named_networks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -31,7 +32,7 @@ pub fn path_sizes(view: &ClusterView<'_>, mtu: u32) -> PathSizes {
         return BTreeMap::new();
     }
 
-    let needed: Vec<u32> = view.state.networks.values().map(|network| packet_size(view.state, network)).collect();
+    let needed: Vec<u32> = named_networks(view.state).map(|network| packet_size(view.state, network)).collect();
     // The smaller MTU is the largest packet size that both ends support.
     ready(view).map(|(node, underlay)| (node.data_addr, sizes_up_to(mtu.min(underlay), &needed))).collect()
 }
@@ -121,7 +122,7 @@ fn path(view: &ClusterView<'_>, node: &Node, full: u32, answered: &BTreeSet<u32>
     );
 
     let is_lost = |network: &&Network| (largest + 1..=full).contains(&packet_size(view.state, network));
-    let lost: Vec<&Network> = view.state.networks.values().filter(is_lost).collect();
+    let lost: Vec<&Network> = named_networks(view.state).filter(is_lost).collect();
     if lost.is_empty() {
         return Some(Finding::warning(Check::Mtu, evidence, cure));
     }
@@ -138,7 +139,7 @@ pub fn narrow_paths(state: &State) -> Vec<Finding> {
     paths.sort_by_key(|(.., mtu)| *mtu);
 
     let mut found = Vec::new();
-    for network in state.networks.values() {
+    for network in named_networks(state) {
         let is_on = |node: &Node| state.endpoints_of_node(node.id).any(|endpoint| endpoint.network == network.id);
         let mut too_narrow = paths.iter().take_while(|(.., mtu)| *mtu < packet_size(state, network));
         let Some((from, to, mtu)) = too_narrow.find(|(from, to, _)| is_on(from) && is_on(to)) else { continue };

@@ -1,5 +1,6 @@
 //! The step for a name that leads to no running container.
 
+use crate::engine::named_networks;
 use std::net::IpAddr;
 
 use pontoon_model::id::NetworkId;
@@ -40,7 +41,7 @@ impl ClusterFacts<'_> {
 
         let has_gateway =
             |network: &&Network| network.subnets.iter().any(|subnet| Some(subnet.gateway) == called.address);
-        if let Some(network) = self.state.networks.values().find(has_gateway) {
+        if let Some(network) = named_networks(self.state).find(has_gateway) {
             let evidence = format!("{called} is the gateway address of network {}, which no host has", network.name);
             let cure = "to call the own host, start the client with --add-host NAME:host-gateway, and call that name";
             return WalkStep::failure(StepKind::Name, evidence, cure);
