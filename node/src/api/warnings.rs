@@ -218,9 +218,13 @@ pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item
 /// Returns a warning for each failing task.
 pub(crate) fn of_tasks(daemon: &Daemon, tasks: &[v1::TaskStatus]) -> Vec<Warning> {
     let has_engine = !daemon.engine.version().is_empty();
-    let failing = tasks.iter().filter(|task| task.state() == v1::TaskState::Failing);
+    tasks.iter().filter(|task| is_failing(task, has_engine)).map(|task| of_task(task, has_engine)).collect()
+}
 
-    failing.map(|task| of_task(task, has_engine)).collect()
+/// Returns whether a task fails. An attempt to reach a Docker that hangs runs for a minute.
+fn is_failing(task: &v1::TaskStatus, has_engine: bool) -> bool {
+    let tries_again = task.name == "docker" && !has_engine && !task.last_error.is_empty();
+    task.state() == v1::TaskState::Failing || (task.state() == v1::TaskState::Running && tries_again)
 }
 
 /// Returns the warning about a failing task. `has_engine`: the daemon is connected to Docker.
@@ -230,7 +234,7 @@ fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
     match &*task.name {
         "docker" if has_engine => Code::SyncFails.of_error(evidence),
         "docker" => Code::EngineDown
-            .with(evidence, "run systemctl start docker on that host; if Docker runs, see pontoon doctor"),
+            .with(evidence, "run systemctl start docker on that host, or systemctl restart docker if Docker hangs"),
         name if WRITING_TASKS.contains(&name) => Code::WriteFails.of_error(evidence),
         _ => Code::TaskFails.of_error(evidence),
     }
@@ -351,6 +355,16 @@ mod tests {
         assert_eq!(stopped.code, Code::EngineDown);
         assert!(stopped.cure.contains("systemctl start docker"), "{stopped:?}");
         assert_eq!(of_task(&task, true).code, Code::SyncFails);
+    }
+
+    #[test]
+    fn a_docker_that_hangs_fails_also_during_the_next_attempt() {
+        let state = v1::TaskState::Running.into();
+        let first = v1::TaskStatus { name: "docker".to_owned(), state, ..v1::TaskStatus::default() };
+        let again = v1::TaskStatus { last_error: "no answer".to_owned(), ..first.clone() };
+
+        assert!(is_failing(&again, false));
+        assert!(!is_failing(&again, true) && !is_failing(&first, false));
     }
 
     #[test]

@@ -35,8 +35,8 @@ pub(super) enum ApiError {
     Json(#[from] serde_json::Error),
     #[error("Docker responded with status code {}: {message}", status.as_u16())]
     Refused { status: StatusCode, message: String },
-    #[error("no answer within {} s", TIMEOUT.as_secs())]
-    Late,
+    #[error("no answer within {} s", .0.as_secs())]
+    Late(Duration),
 }
 
 impl ApiError {
@@ -88,12 +88,13 @@ impl Api {
     /// Sends a request, and returns the whole answer.
     pub(super) async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Bytes, ApiError> {
         let whole = async { Ok(self.send(method, path, body).await?.collect().await?.to_bytes()) };
-        timeout(TIMEOUT, whole).await.unwrap_or(Err(ApiError::Late))
+        timeout(TIMEOUT, whole).await.unwrap_or(Err(ApiError::Late(TIMEOUT)))
     }
 
     /// Requests an answer without an end, and returns its lines.
     pub(super) async fn lines(&self, path: &str) -> Result<Lines<impl AsyncBufRead + Unpin + use<>>, ApiError> {
-        let body = timeout(TIMEOUT, self.send(Method::GET, path, None)).await.unwrap_or(Err(ApiError::Late))?;
+        let body =
+            timeout(TIMEOUT, self.send(Method::GET, path, None)).await.unwrap_or(Err(ApiError::Late(TIMEOUT)))?;
         Ok(StreamReader::new(body.into_data_stream().map_err(io::Error::other)).lines())
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::{Stream, stream};
 use hyper::{Method, StatusCode};
@@ -22,11 +23,14 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use serde_json::{Value, json};
 use thiserror::Error;
+use tokio::time::timeout;
 
 use super::api::{Api, ApiError};
 use super::listed::{self, EndpointSettings, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
 
+/// Time after which an engine without an answer to a ping counts as hung.
+const PING_TIMEOUT: Duration = Duration::from_secs(10);
 /// Maximum number of images whose labels pontoond remembers.
 const MAX_IMAGES: usize = 512;
 /// Pools of an engine without `default-address-pools` (moby: libnetwork/ipamutils).
@@ -154,6 +158,12 @@ impl Engine {
             let event = serde_json::from_str(&line).unwrap_or_default();
             Some((event, lines))
         }))
+    }
+
+    /// Returns an error if the engine hangs. A ping needs none of the engine's locks, so a busy engine answers too.
+    pub(super) async fn ping(&self) -> Result<(), EngineError> {
+        let answer = timeout(PING_TIMEOUT, self.api.call(Method::GET, "/_ping", None)).await;
+        answer.unwrap_or(Err(ApiError::Late(PING_TIMEOUT))).map(drop).map_err(failed("ping Docker"))
     }
 
     /// Returns the firewall backend, such as `nftables` or `iptables+firewalld`. `None` before version 28.1.

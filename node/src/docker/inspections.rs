@@ -59,6 +59,11 @@ impl Inspections {
             None => Ok(None),
         }
     }
+
+    /// Returns the inspection of a container, if a task has asked for it.
+    pub(super) fn cached(&self, id: &str) -> Option<&Inspection> {
+        self.entries.get(id)?.found.get()?.as_deref()
+    }
 }
 
 impl CachedInspection {

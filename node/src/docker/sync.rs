@@ -22,7 +22,7 @@ use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::context::EngineSync;
@@ -74,24 +74,23 @@ pub(crate) async fn run(sync: EngineSync) {
             return std::future::pending().await;
         }
 
-        let mut unattended = None;
+        let mut unattended = Unattended::default();
         loop {
             sync.task.begin();
-            let Err(error) = session(&sync).await;
+            let mut left = None;
+            let Err(error) = tokio::select! {
+                ended = session(&sync, &mut left) => ended,
+                never = unattended.follow(&sync) => Ok(never),
+            };
+            unattended = left.unwrap_or(unattended);
 
-            let was_connected = !sync.facts.version().is_empty();
             sync.facts.set_version("");
             sync.member.table().record_network(NetworkEvent::Delivered(None)).await;
             sync.member.warnings.set(Code::ContainerUnconnected, []);
             sync.member.reconciler.mark(Mark::Host);
-
-            match &mut unattended {
-                Some(known) if !was_connected => Unattended::stop_ended(known, &member).await,
-                _ => unattended = Some(Unattended::find(&member).await),
-            }
-
             sync.task.end(Err(error));
-            sleep(RETRY_DELAY).await;
+
+            let _ = timeout(RETRY_DELAY, unattended.follow(&sync)).await;
         }
     };
 
@@ -113,15 +112,17 @@ async fn only_votes(sync: &EngineSync) -> bool {
     }
 }
 
-/// Works with the engine until the connection fails.
-async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
+/// Works with the engine until the connection fails. `left` then gets the containers that ran.
+async fn session(sync: &EngineSync, left: &mut Option<Unattended>) -> Result<Infallible, SyncError> {
     let engine = Engine::connect(&sync.socket).await?;
     // Subscribe before the first scan, so that no change falls between the two.
     let events = engine.events().await?;
 
     // The engine no longer starts the containers whose start began before this connection.
     sync.member.local_endpoints.forget_starting();
-    kernel::set_engine_process(engine.process().await.unwrap_or_default());
+    let process = engine.process().await.unwrap_or_default();
+    kernel::set_engine_process(process);
+    let shares_process_ids = kernel::is_host_process(process);
 
     let watcher = EngineWatcher::new(sync, &engine).await?;
     sync.resolver.engine_has_started();
@@ -150,13 +151,16 @@ async fn session(sync: &EngineSync) -> Result<Infallible, SyncError> {
         std::future::pending().await
     };
 
-    tokio::select! {
+    let ended = tokio::select! {
         ended = info => ended,
         () = watcher.listen(events) => Err(SyncError::Ended),
-        ended = watcher.follow() => Ok(ended?),
-        ended = revive::run(sync, &engine, &watcher) => Ok(ended?),
+        ended = watcher.follow() => ended.map_err(Into::into),
+        ended = revive::run(sync, &engine, &watcher) => ended.map_err(Into::into),
         ended = passes.run() => ended,
-    }
+    };
+
+    *left = shares_process_ids.then(|| Unattended::after(&watcher.scans().borrow()));
+    ended
 }
 
 /// Records the engine's pools and its folder, and causes a report of the host.

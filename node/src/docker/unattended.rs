@@ -1,52 +1,66 @@
-//! Containers that end while their engine is away, as with `--live-restore`. The engine tells the driver only at its
-//! return, and until then names and services would lead to a dead container.
+//! Containers that end while their engine hangs or is away, as with `--live-restore`. The engine tells the driver only at
+//! its return, and until then names and services would lead to a dead container.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::path::Path;
+use std::time::Duration;
 
 use pontoon_store::model::object::Endpoint;
-use pontoon_store::model::owner::Owner;
-use tokio::task::spawn_blocking;
+use tokio::time::sleep;
 use tracing::{info, warn};
 
-use crate::kernel;
+use super::context::EngineSync;
+use super::scan::Scan;
 use crate::member::Member;
 
-/// The containers that ran when the engine went away.
+/// Interval between the checks of the processes.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The containers that ran at the last scan of the engine.
+#[derive(Debug, Default)]
 pub(super) struct Unattended {
-    /// Endpoints, each with the inode of its network namespace.
-    running: Vec<(Endpoint, u64)>,
+    /// Id of each container's first process, by the engine's id of the endpoint.
+    processes: BTreeMap<String, u32>,
 }
 
 impl Unattended {
-    /// Finds the containers with a process. The others are left alone: their processes can be invisible, as in a virtual
-    /// machine, or for a daemon with its own process ids.
-    pub(super) async fn find(member: &Member) -> Self {
-        let is_of_engine = |endpoint: &&Endpoint| endpoint.owner() == Owner::Engine;
-        let with_inode = |endpoint: &Endpoint| Some((endpoint.clone(), kernel::inode_of(endpoint.sandbox()?)?));
-        let running =
-            member.view().endpoints_of_node(member.node()).filter(is_of_engine).filter_map(with_inode).collect();
+    /// Takes the processes from a scan of an engine that has the same process ids as this daemon.
+    pub(super) fn after(scan: &Scan) -> Self {
+        let mut processes = BTreeMap::new();
 
-        let mut found = Self { running };
-        found.take_ended().await;
-        found
+        for container in &scan.observed.seen.containers {
+            let process = scan.inspections.cached(&container.id).map(|found| found.state.pid);
+            let Some(process) = process.filter(|process| *process != 0) else { continue };
+
+            processes.extend(container.attachments.iter().map(|attachment| (attachment.endpoint.clone(), process)));
+        }
+        Self { processes }
     }
 
-    /// Records the stop of each container whose last process has ended.
-    pub(super) async fn stop_ended(&mut self, member: &Member) {
-        for endpoint in self.take_ended().await {
-            info!(container = endpoint.name, "a container has ended while Docker is away");
+    /// Records the stop of each container whose process ends, until the daemon reaches the engine again.
+    pub(super) async fn follow(&self, sync: &EngineSync) -> Infallible {
+        while !self.processes.is_empty() && sync.facts.version().is_empty() {
+            for endpoint in self.ended(&sync.member) {
+                info!(container = endpoint.name, "a container has ended while Docker does not answer");
 
-            if let Err(error) = member.table().record_stop(&endpoint).await {
-                warn!(container = endpoint.name, %error, "cannot record the end of a container");
+                if let Err(error) = sync.member.table().record_stop(&endpoint).await {
+                    warn!(container = endpoint.name, %error, "cannot record the end of a container");
+                }
             }
+            sleep(CHECK_INTERVAL).await;
         }
+
+        pending().await
     }
 
-    /// Removes and returns the endpoints whose namespace has no process.
-    async fn take_ended(&mut self) -> Vec<Endpoint> {
-        if self.running.is_empty() {
-            return Vec::new();
-        }
+    /// Returns the running endpoints whose process is gone. A reused process id only delays that.
+    fn ended(&self, member: &Member) -> Vec<Endpoint> {
+        let gone = self.processes.iter().filter(|(_, process)| !Path::new(&format!("/proc/{process}")).exists());
+        let view = member.view();
 
-        let Ok(Ok(in_use)) = spawn_blocking(kernel::namespaces_in_use).await else { return Vec::new() };
-        self.running.extract_if(.., |(_, inode)| !in_use.contains(inode)).map(|(endpoint, _)| endpoint).collect()
+        let endpoints = gone.filter_map(|(id, _)| view.endpoint_of_engine(member.node(), id));
+        endpoints.filter(|endpoint| endpoint.is_up()).cloned().collect()
     }
 }

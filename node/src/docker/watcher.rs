@@ -191,7 +191,10 @@ impl<'a> EngineWatcher<'a> {
             tokio::select! {
                 // The full scan comes first, so that a stream of events cannot postpone the full scan.
                 biased;
-                () = sleep_until(due) => self.scan(ScanScope::Everything).await?,
+                () = sleep_until(due) => {
+                    self.engine.ping().await?;
+                    self.scan(ScanScope::Everything).await?;
+                }
                 () = self.sync.facts.unannounced.notified() => self.scan(ScanScope::Containers).await?,
                 () = self.pending.arrived.notified() => {
                     // A new network ends the delay: a user may be waiting for the network on another host.

@@ -31,7 +31,6 @@ mod placed;
 mod ports;
 mod privileges;
 mod probe;
-mod processes;
 pub(crate) mod queues;
 pub(crate) mod relay;
 mod return_path;
@@ -72,7 +71,6 @@ pub(crate) use probe::in_tcp::answering as answering_in_tcp;
 pub(crate) use probe::probe_both_ways;
 pub(crate) use probe::send_frames;
 pub use probe::{ProbeRequest, answer_probes, probe};
-pub(crate) use processes::{inode_of, namespaces_in_use};
 pub use sysctl::release;
 pub use wireguard::{has_wireguard, tunnel_sessions};
 

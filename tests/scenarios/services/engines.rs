@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
@@ -200,15 +201,10 @@ fn a_backend_that_dies_while_its_engine_is_away_leaves_its_service() -> Result<(
         cluster.engine_mut(0).args_mut().push("--live-restore".into());
         cluster.engine_mut(0).start()?;
         cluster.cli(0).run("network create app --wait")?;
-
-        for name in ["w1", "w2"] {
-            run_on(cluster, 0, "app", name, "-l pontoon.service=web")?;
-            has_state(cluster, 0, name, "ready")?;
-        }
-        let process = Pid::from_raw(cluster.engine(0).docker("inspect -f {{.State.Pid}} w1")?.parse()?);
+        let process = start_two_backends(cluster)?;
 
         cluster.engine_mut(0).stop()?;
-        shows(cluster, 0, "status", |status| items(&status["problems"]).any(|found| found["code"] == "engine_down"))?;
+        shows(cluster, 0, "status", has_no_engine)?;
         kill(process, Signal::SIGKILL)?;
         has_state(cluster, 0, "w1", "stopped")?;
         has_state(cluster, 0, "w2", "ready")?;
@@ -217,6 +213,42 @@ fn a_backend_that_dies_while_its_engine_is_away_leaves_its_service() -> Result<(
         cluster.engine(0).docker("start w1")?;
         has_state(cluster, 0, "w1", "ready")
     })
+}
+
+#[test]
+fn a_backend_that_dies_while_its_engine_hangs_leaves_its_service_before_release() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        cluster.cli(0).run("network create app --wait")?;
+        let process = start_two_backends(cluster)?;
+
+        cluster.engine(0).pause()?;
+        kill(process, Signal::SIGKILL)?;
+        let noticed = wait_for("the warning", Duration::from_secs(90), || {
+            let status = cluster.status(0)?;
+            ensure!(has_no_engine(&status), "{status}");
+            Ok(())
+        });
+        let stopped = noticed.and_then(|()| has_state(cluster, 0, "w1", "stopped"));
+        let status = cluster.status(0);
+        cluster.engine(0).resume()?;
+
+        stopped?;
+        ensure!(has_no_engine(&status?), "the warning has not lasted");
+        has_state(cluster, 0, "w2", "ready")
+    })
+}
+
+/// Starts the backends `w1` and `w2`. Returns the process of `w1`.
+fn start_two_backends(cluster: &Cluster) -> Result<Pid> {
+    for name in ["w1", "w2"] {
+        run_on(cluster, 0, "app", name, "-l pontoon.service=web")?;
+        has_state(cluster, 0, name, "ready")?;
+    }
+    Ok(Pid::from_raw(cluster.engine(0).docker("inspect -f {{.State.Pid}} w1")?.parse()?))
+}
+
+fn has_no_engine(status: &Value) -> bool {
+    items(&status["problems"]).any(|problem| problem["code"] == "engine_down")
 }
 
 /// The first of two hosts is the only voter.
