@@ -117,6 +117,36 @@ fn a_container_has_an_event_for_each_change() {
     assert_eq!(scene.edit(NEAR, place), "container start y");
 }
 
+/// Adds a namesake of the container `FAR` to this node. Its id is the lowest.
+fn add_successor(scene: &mut Scene) -> ObjectKey {
+    let near = scene.state.endpoints[&NEAR].clone();
+    let addresses = vec!["10.1.9.9".parse().unwrap()];
+    let successor = Endpoint { id: EndpointId(0), name: "c240".into(), addresses, ..near };
+
+    scene.state.endpoints.insert(successor.id, successor);
+    ObjectKey::Endpoint(EndpointId(0))
+}
+
+#[test]
+fn a_stop_comes_before_the_start_of_the_successor() {
+    let mut scene = Scene::new(false);
+    let started = add_successor(&mut scene);
+    scene.state.endpoints.remove(&FAR);
+
+    let events = scene.after(&[started, ObjectKey::Endpoint(FAR)]);
+    assert!(events.starts_with("container stop c240, container start c240, container move c240"), "{events}");
+}
+
+#[test]
+fn a_container_that_replaces_one_on_a_dead_host_has_moved() {
+    let mut scene = Scene::new(false);
+    scene.test_other(Some(Outage::HostDown));
+
+    let started = add_successor(&mut scene);
+    assert_eq!(scene.after(&[started]), "container start c240, container move c240");
+    assert!(scene.latest[1].text.contains("restart the clients"), "{:?}", scene.latest);
+}
+
 #[test]
 fn a_changed_service_moves_its_backends() {
     let mut scene = Scene::new(false);

@@ -34,19 +34,25 @@ impl EndedRuns {
         self.0.push_back(run);
     }
 
-    /// Takes the predecessor of a new run. Returns the level and the predicate of an event if the addresses differ.
-    /// `former`: the addresses that lead to the new run.
-    pub(super) fn change(&mut self, new: &Run, former: &[IpAddr]) -> Option<(Level, String)> {
+    /// Takes the predecessor of a new run.
+    pub(super) fn take_predecessor(&mut self, new: &Run) -> Option<Run> {
         let is_namesake = |old: &Run| old.network == new.network && lasting_name(&old.name) == lasting_name(&new.name);
         let on_same_node = self.0.iter().rposition(|old| is_namesake(old) && old.node == new.node);
-        let old = self.0.remove(on_same_node.or_else(|| self.0.iter().rposition(is_namesake))?)?;
+        self.0.remove(on_same_node.or_else(|| self.0.iter().rposition(is_namesake))?)
+    }
+}
 
-        let left: Vec<IpAddr> = old.addresses.into_iter().filter(|address| !new.addresses.contains(address)).collect();
+impl Run {
+    /// Returns the level and the predicate of an event if the addresses differ from those of the predecessor. `former`:
+    /// the addresses that lead to this run.
+    pub(super) fn change_from(&self, old: &Self, former: &[IpAddr]) -> Option<(Level, String)> {
+        let left: Vec<IpAddr> =
+            old.addresses.iter().copied().filter(|address| !self.addresses.contains(address)).collect();
         if left.is_empty() {
             return None;
         }
 
-        let change = format!("has {} in place of {}", list(&new.addresses), list(&left));
+        let change = format!("has {} in place of {}", list(&self.addresses), list(&left));
         if left.iter().all(|address| former.contains(address)) {
             Some((Level::Ok, format!("{change}, which still leads to the container")))
         } else {

@@ -15,6 +15,7 @@ use super::addresses::{EndedRuns, Run};
 use super::hosts::KnownHosts;
 use super::{Situation, event};
 use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::compose::lasting_name;
 use crate::containers::single;
 
 /// Networks, containers and services, as of the previous situation.
@@ -94,8 +95,8 @@ impl KnownContainers {
         }
 
         let mut touched = BTreeMap::<NetworkId, Compared<'_>>::new();
-        for key in changed {
-            match *key {
+        for key in stops_first(now, changed) {
+            match key {
                 ObjectKey::Network(id) => self.follow_network(id, report),
                 ObjectKey::Endpoint(id) | ObjectKey::Workload(_, id) => {
                     let backend = running(now, id);
@@ -186,8 +187,10 @@ impl KnownContainers {
             None => {
                 report.container(&after, "start", Level::Ok, "has started");
 
+                let run = report.run(&after);
+                let predecessor = self.ended.take_predecessor(&run).or_else(|| self.on_dead_host(&after, report));
                 let former = backend.map_or(&[][..], |backend| &backend.endpoint.former_addresses);
-                if let Some((level, change)) = self.ended.change(&report.run(&after), former) {
+                if let Some((level, change)) = predecessor.and_then(|old| run.change_from(&old, former)) {
                     report.container(&after, "move", level, &change);
                 }
             }
@@ -216,6 +219,18 @@ impl KnownContainers {
 
         self.running.insert(id, after.clone());
         Some(after)
+    }
+
+    /// Returns the namesake of a container on a dead host. That host reports no stop.
+    fn on_dead_host(&self, new: &KnownContainer, report: &Report<'_>) -> Option<Run> {
+        let dead = &report.now.facts.dead;
+        if dead.is_empty() || dead.contains(&new.node) {
+            return None;
+        }
+
+        let is_namesake =
+            |old: &KnownContainer| old.network == new.network && lasting_name(&old.name) == lasting_name(&new.name);
+        self.running.values().find(|old| dead.contains(&old.node) && is_namesake(old)).map(|old| report.run(old))
     }
 
     /// Returns the present and the former backends of a service that has changed.
@@ -268,6 +283,17 @@ impl KnownContainers {
             report.backend(service, container, "out", level, &format!("{reason}{rest}"));
         }
     }
+}
+
+/// Orders the changes, so that a container's stop comes before the start of its successor. Networks name both.
+fn stops_first(now: &Situation<'_>, changed: &BTreeSet<ObjectKey>) -> Vec<ObjectKey> {
+    let mut keys = Vec::from_iter(changed.iter().copied());
+    keys.sort_by_cached_key(|key| match *key {
+        ObjectKey::Network(_) => 0,
+        ObjectKey::Endpoint(id) if running(now, id).is_none() => 1,
+        _ => 2,
+    });
+    keys
 }
 
 /// Returns the container that runs on an endpoint, as soon as its name is known.
