@@ -155,7 +155,10 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(coded(Code::Takeover, takeover::warnings(state, member.node(), &table)));
     warnings.extend(member.warnings.all());
     warnings.extend(of_engine_networks(member, state));
-    warnings.extend(coded(Code::DiscoverySocket, crate::discovery::local::warnings(daemon, member, state)));
+
+    let of_discovery = crate::discovery::local::problems(daemon, member, state);
+    warnings.extend(coded(Code::ContainerHidden, of_discovery.unseen));
+    warnings.extend(coded(Code::DiscoveryConflict, of_discovery.conflicts));
 
     let facts = member.local_endpoints.services.facts();
     warnings.extend(coded(Code::ContainerExits, member.events.exits.lock().warnings(state, &facts, wall_clock())));

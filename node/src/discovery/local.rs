@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use pontoon_rules::features::discovery::error::ApiError;
-use pontoon_rules::features::discovery::local::LocalContainers;
+use pontoon_rules::features::discovery::local::{LocalContainers, LocalProblems};
 use pontoon_store::model::state::State;
 
 use crate::daemon::Daemon;
@@ -11,9 +11,9 @@ use crate::member::Member;
 use crate::{docker, kernel};
 
 /// Returns the warnings about this host's containers whose labels reach no other host.
-pub(crate) fn warnings(daemon: &Daemon, member: &Member, state: &State) -> Vec<String> {
-    let Some(inventory) = daemon.engine.inventory.borrow().clone() else { return Vec::new() };
-    LocalContainers::new(state, member.node(), &inventory).warnings(&tools(daemon), &member.paths().dead_hosts())
+pub(crate) fn problems(daemon: &Daemon, member: &Member, state: &State) -> LocalProblems {
+    let Some(inventory) = daemon.engine.inventory.borrow().clone() else { return LocalProblems::default() };
+    LocalContainers::new(state, member.node(), &inventory).problems(&tools(daemon), &member.paths().dead_hosts())
 }
 
 /// Returns the ids of the running containers that mount the socket.

@@ -88,7 +88,6 @@ codes! {
     HostNames = "host_names": "The host cannot resolve the names of a network",
     SettingIgnored = "setting_ignored": "A setting of a container has no effect",
     ContainerHidden = "container_hidden": "Discovery lacks a container",
-    DiscoverySocket = "discovery_socket": "A container cannot use the discovery socket",
     ContainerExits = "container_exits": "A container ends again and again",
     NeighbourTable = "neighbour_table": "A neighbour table of the kernel is full",
     HostSetup = "host_setup": "This host needs attention",
@@ -111,6 +110,7 @@ impl Code {
             // The other nodes run, so their restart or a recovery would be the wrong cure.
             Self::NoLeader | Self::NodeDown => &[Self::CertificateRejected],
             Self::StateInMemory | Self::ReplicaStalled => &[Self::DiskFull],
+            Self::ContainerHidden => &[Self::ContainerUnconnected],
             Self::NoTable => &[Self::DiskFull, Self::NoLeader],
             Self::WriteFails | Self::SyncFails => {
                 &[Self::StoreStopped, Self::DiskFull, Self::NoLeader, Self::ReplicaStalled]

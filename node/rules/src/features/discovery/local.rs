@@ -24,6 +24,16 @@ pub struct LocalContainers<'a> {
     inventory: &'a Inventory,
 }
 
+/// Warnings about the labels of this host's containers.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct LocalProblems {
+    /// Labels that reach no other host.
+    pub unseen: Vec<String>,
+    /// Labels that contradict those of another host.
+    pub conflicts: Vec<String>,
+}
+
 impl<'a> LocalContainers<'a> {
     /// Joins a state with the inventory of the node `me`.
     pub fn new(state: &'a State, me: NodeId, inventory: &'a Inventory) -> Self {
@@ -34,11 +44,17 @@ impl<'a> LocalContainers<'a> {
     /// containers that mount the discovery socket. The labels that such a tool reads are in use, and only their
     /// conflicts get a warning.
     pub fn warnings(&self, tools: &BTreeSet<String>, dead: &BTreeSet<NodeId>) -> Vec<String> {
+        let LocalProblems { unseen, conflicts } = self.problems(tools, dead);
+        [unseen, conflicts].concat()
+    }
+
+    /// Returns the [warnings](Self::warnings) by their kind.
+    pub fn problems(&self, tools: &BTreeSet<String>, dead: &BTreeSet<NodeId>) -> LocalProblems {
         let has_other_hosts = self.state.nodes.values().any(|node| node.id != self.me && !node.voter_only);
         let tools = tools.iter().filter_map(|id| self.inventory.containers.get(id));
         let tools: Vec<&Description> = tools.map(|tool| self.inventory.owner_of(tool)).collect();
 
-        let mut warnings = Vec::new();
+        let mut unseen = Vec::new();
         let mut seen_here = Vec::new();
         for container in self.inventory.containers.values().filter(|container| container.listed.is_up()) {
             let owner = self.inventory.owner_of(container);
@@ -47,14 +63,14 @@ impl<'a> LocalContainers<'a> {
             if tools.iter().any(|tool| self.sees_locally(tool, owner, network)) {
                 seen_here.push((network.id, shared(&container.listed, &network.discover)));
             } else if has_other_hosts {
-                warnings.push(unseen_warning(container, owner, network));
+                unseen.push(unseen_warning(container, owner, network));
             }
         }
 
         let labelled =
             seen_here.iter().map(|(network, container)| Labelled { network: *network, node: self.me, container });
-        warnings.extend(conflicts::of_unlisted(self.state, dead, &Vec::from_iter(labelled)));
-        warnings
+        let conflicts = conflicts::of_unlisted(self.state, dead, &Vec::from_iter(labelled));
+        LocalProblems { unseen, conflicts: conflicts.into_iter().collect() }
     }
 
     /// Returns the refusal of the container with this id, which is on no network with discovery. The refusal names no
