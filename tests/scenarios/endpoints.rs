@@ -251,3 +251,20 @@ fn reserved_addresses_wait_for_their_names() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_released_address_is_free_when_the_hint_says() -> Result<()> {
+    alone(|cluster| {
+        let first = cluster.container(0, "first")?;
+        let second = cluster.container(0, "second")?;
+        cluster.attach(&first, "small", "--ip 10.5.0.5")?;
+        cluster.cli(0).run("detach --name first")?;
+
+        let line = second.attach_line("small", "--ip 10.5.0.5");
+        let error = cluster.cli(0).refused(&line)?.text();
+        ensure!(error.contains("try again in 6 s"), "{error}");
+
+        // Without the early release, the address would cool for a minute.
+        wait_for("the address", Duration::from_secs(30), || cluster.cli(0).run(&line)).map(drop)
+    })
+}

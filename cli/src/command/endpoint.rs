@@ -47,10 +47,22 @@ pub(super) async fn detach(args: &DetachArgs, session: &Session, output: &Output
 fn absolute(netns: Option<&str>) -> Result<String, Failure> {
     let Some(netns) = netns else { return Ok(String::new()) };
     let named = Path::new("/run/netns").join(netns);
-    let is_name = !Path::new(netns).is_file() && named.exists();
+
+    // `detach` can name a namespace that is gone.
+    let is_name = !Path::new(netns).is_file() && (named.exists() || !netns.contains('/'));
     let path = path::absolute(if is_name { &named } else { Path::new(netns) }).map_err(|error| {
         let message = format!("cannot convert {netns} to an absolute path: {error}");
         Failure::local("LOCAL", message, "use an absolute path with --netns")
     })?;
     Ok(path.to_string_lossy().into_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_name_of_a_deleted_namespace_is_no_relative_path() {
+        assert_eq!(absolute(Some("deleted-namespace")).ok().as_deref(), Some("/run/netns/deleted-namespace"));
+    }
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
+use pontoon_rules::engine::is_cooling;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::block::RecallAddress;
 use pontoon_store::model::command::{BLOCKS, Command, Outcome};
@@ -44,7 +45,7 @@ impl Member {
                 None => {
                     let may_become_free = expects_returns || self.recall(end, network, addresses).await;
                     if !may_become_free {
-                        return answer;
+                        return answer.map_err(|error| self.with_cooling_hint(error, network, addresses));
                     }
                     recalled_until = Some(Instant::now() + RECALL_TIMEOUT);
                 }
@@ -52,6 +53,16 @@ impl Member {
                 Some(_) => return answer,
             }
         }
+    }
+
+    /// Replaces the hint for a cooling address. The refusal names only the longest time.
+    fn with_cooling_hint(&self, error: DaemonError, network: NetworkId, addresses: &[IpAddr]) -> DaemonError {
+        if !addresses.iter().any(|address| is_cooling(&self.replica(), network, Some(*address))) {
+            return error;
+        }
+
+        let hint = "try again in 6 s: the address is free by then if all ready nodes answer; or ask for another one";
+        DaemonError { hint: hint.to_owned(), ..error }
     }
 
     /// Proposes any command. Recalls the addresses that a service or a movable address requests.
