@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::start::Starting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, foreign, handles};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, UNANSWERED, foreign, handles};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
@@ -42,7 +42,7 @@ const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
 /// network, but the sync loop may first have to give up a write.
-pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(6);
+const NAME_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the subnet of a known network, or claims a subnet for a new network.
 pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
@@ -106,7 +106,7 @@ fn needs_no_claim(daemon: &Daemon, member: &Member, cidr: IpNet) -> bool {
     }
 
     // The cluster can remove a network while this daemon creates its copy. A claim would block the successor.
-    member.table().network_rows().ordered_with(cidr).is_some()
+    member.table().network_rows().requested_copy_with(cidr).is_some()
 }
 
 /// Claims a subnet through the log. Also succeeds if another engine creates a network with the requested subnet.
@@ -282,6 +282,14 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         return Ok(address_in(pool, gateway(&member, pool, wanted)?));
     }
 
+    // After a power cut, the replica can be older than the rows. A starting engine must get its addresses all the same.
+    if meaning(&member, pool) == PoolMeaning::NotInCluster {
+        let refreshed = daemon.engine.quorum.unless_lost(member.refresh()).await;
+        if wanted.is_none() {
+            refreshed?;
+        }
+    }
+
     // No container gets an address before the name is final, because another network may get the name first.
     let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
 
@@ -295,10 +303,18 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
             let address = Starting { daemon, member: &member, network }.address(family, wanted, name).await?;
             Ok(address_in(subnet, address))
         }
-        // The engine reserves an auxiliary address. The creation of the network records it, and no endpoint gets it.
-        (PoolMeaning::Offered | PoolMeaning::Stranded, Some(wanted)) => Ok(address_in(pool, wanted)),
+        // The engine reserves an auxiliary address, or asks for that of `--ip`. The creation of an endpoint would fail.
+        (PoolMeaning::Offered | PoolMeaning::NotInCluster, Some(wanted)) => Ok(address_in(pool, wanted)),
+        (PoolMeaning::Offered, None) if daemon.engine.version().is_empty() => Err(not_listed(pool)),
         (meaning, _) => Err(no_address(pool, meaning)),
     }
+}
+
+/// Returns the error for a pool that only the engine's list could explain. The daemon repeats such a start later.
+fn not_listed(pool: IpNet) -> DaemonError {
+    let message =
+        format!("{UNANSWERED}the network with the subnet {pool} is unknown until pontoond reaches Docker's API");
+    DaemonError::new(Reason::NetworkProvisional, message, "start the container again")
 }
 
 /// Returns the reason why a container gets no address of a pool.
@@ -318,7 +334,7 @@ fn no_address(pool: IpNet, meaning: PoolMeaning) -> DaemonError {
                 format!("the network with the subnet {pool} has the IPAM driver {DRIVER}, but another network driver");
             DaemonError::new(Reason::NetworkNotFound, message, both_drivers(""))
         }
-        PoolMeaning::Network(_) | PoolMeaning::Stranded | PoolMeaning::Unknown => no_pool(pool),
+        PoolMeaning::Network(_) | PoolMeaning::NotInCluster | PoolMeaning::Unknown => no_pool(pool),
     }
 }
 

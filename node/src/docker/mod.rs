@@ -94,3 +94,5 @@ pub(crate) const NETWORK_OPTION: &str = "pontoon.network";
 pub(crate) const CLUSTER_OPTION: &str = "pontoon.cluster";
 /// Option of Docker's drivers for the MTU of a network.
 const DRIVER_MTU: &str = "com.docker.network.driver.mtu";
+/// Part of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
+const UNANSWERED: &str = "Pontoon cannot answer now: ";

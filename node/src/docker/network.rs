@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use super::driver::{check_cluster, connected_socket, parse_address, parse_cidr};
 use super::engine::is_pruning;
-use super::ipam::{NAME_TIMEOUT, both_drivers, network_of_option};
+use super::ipam::{both_drivers, network_of_option};
 use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
@@ -38,6 +38,8 @@ use crate::member::read::ReadExtent;
 
 /// Maximum time for this node to report the containers that Compose has removed before their network.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
+/// Maximum time to wait for the name of another host's new network. The handler needs the rest of its time for a write.
+const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time to report a removed container to the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the sync loop to create a removed network again.
@@ -107,7 +109,7 @@ fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(),
 /// Returns the network that this daemon is creating in the engine, if the request fits that network.
 fn copy_in_progress(member: &Member, request: &wire::CreateNetwork) -> Option<Network> {
     let first = parse_cidr(&request.subnets().next()?.pool).ok()?;
-    let network = member.table().network_rows().ordered_with(first)?.clone();
+    let network = member.table().network_rows().requested_copy_with(first)?.clone();
 
     let fits = check_same(request, &network).is_ok() && is_internal(request) == network.internal;
     fits.then_some(network)
@@ -224,7 +226,7 @@ async fn original_of(member: &Member, wanted: &CreateNetwork) -> Option<Network>
         let state = member.view();
         state.networks.get(&original).is_some_and(|found| found.provisional && !is_placeholder(&state, found))
     };
-    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| !may_get_name())).await;
+    let _ = timeout(ORIGINAL_TIMEOUT, member.changes().wait_for(|_| !may_get_name())).await;
 
     member.view().networks.get(&original).filter(|network| !network.provisional).cloned()
 }
@@ -400,7 +402,7 @@ pub(super) async fn delete_network(daemon: &Daemon, request: wire::NetworkRef) -
 
     member.table().record_network(NetworkEvent::Removing(id.clone())).await;
     let returning = remove_copy(daemon, &member, &id).await;
-    member.table().record_network(NetworkEvent::Removed(id.clone())).await;
+    member.table().record_network(NetworkEvent::RemovalAnswered(id.clone())).await;
     remove_placeholder(daemon, &member, &id).await;
 
     // Without a connection to the engine, the sync loop cannot create the new copy.

@@ -23,7 +23,7 @@ use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 use tracing::{debug, warn};
 
-use super::{DRIVER, endpoint, ipam, network};
+use super::{DRIVER, UNANSWERED, endpoint, ipam, network};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, shortened};
 pub(crate) use listener::PluginListener;
@@ -38,9 +38,6 @@ const MAX_REQUEST: usize = 1 << 20;
 const MAX_MESSAGE: usize = 1000;
 /// Timeout of a handler, because a user of the engine is waiting.
 const HANDLER_TIMEOUT: Duration = Duration::from_secs(9);
-
-/// Part of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
-pub(super) const UNANSWERED: &str = "Pontoon cannot answer now: ";
 
 /// State that the handlers share.
 #[derive(Clone)]

@@ -12,10 +12,10 @@ use pontoon_store::model::owner::Owner;
 use tokio::time::sleep;
 use tracing::{info, warn};
 
+use super::UNANSWERED;
 use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::listed::{EndpointSettings, Inspection};
-use super::plugin::UNANSWERED;
 use super::watcher::EngineWatcher;
 use crate::member::Member;
 

@@ -85,7 +85,7 @@ pub(crate) async fn run(sync: EngineSync) {
             unattended = left.unwrap_or(unattended);
 
             sync.facts.set_version("");
-            sync.member.table().record_network(NetworkEvent::Delivered(None)).await;
+            sync.member.table().record_network(NetworkEvent::CopyAnswered(None)).await;
             sync.member.warnings.set(Code::ContainerUnconnected, []);
             sync.member.reconciler.mark(Mark::Host);
             sync.task.end(Err(error));

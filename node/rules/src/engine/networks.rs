@@ -44,8 +44,8 @@ const MAX_ID_BYTES: usize = 128;
 pub struct NetworkTable {
     /// Rows by the engine's id. A pool that has no network yet has its subnet as the key.
     rows: BTreeMap<String, Arc<NetworkRow>>,
-    /// The network whose copy the daemon has ordered from the engine. Not on disk: the order ends with its connection.
-    ordered: Option<Arc<Network>>,
+    /// The network whose copy the daemon is creating in the engine. Not on disk: the request ends with its connection.
+    requested_copy: Option<Arc<Network>>,
 }
 
 /// Everything outside the table that a decision depends on.
@@ -67,9 +67,9 @@ pub enum NetworkEvent {
     /// The engine no longer needs a pool.
     Released(IpNet),
     /// The daemon asks the engine for a copy of this network.
-    Ordered(Box<Network>),
-    /// The order is over. `None`: the engine has created no copy.
-    Delivered(Option<String>),
+    CopyRequested(Box<Network>),
+    /// The engine has answered the request for a copy. `None`: the engine has created no copy.
+    CopyAnswered(Option<String>),
     /// The engine creates a network with these pools.
     Created(String, Vec<IpNet>, NewNetwork),
     /// The driver has refused the creation.
@@ -83,7 +83,7 @@ pub enum NetworkEvent {
     /// The removed network was the copy of this network. The time of its absence begins now.
     Vacated(String, NetworkId, Removal),
     /// The driver no longer tries to remove the network from the cluster.
-    Removed(String),
+    RemovalAnswered(String),
     /// The engine has these networks.
     Listed(Vec<SeenNetwork>),
 }
@@ -106,15 +106,15 @@ impl NetworkTable {
         match event {
             NetworkEvent::Offered(pool, source) => self.offer(pool, source, now),
             NetworkEvent::Released(pool) => return self.release(pool),
-            NetworkEvent::Ordered(network) => self.ordered = Some(network.into()),
-            NetworkEvent::Delivered(copy) => self.deliver(copy.as_deref()),
+            NetworkEvent::CopyRequested(network) => self.requested_copy = Some(network.into()),
+            NetworkEvent::CopyAnswered(copy) => self.end_copy_request(copy.as_deref()),
             NetworkEvent::Created(id, pools, new) => self.create(id, &pools, new),
             NetworkEvent::Failed(id) => self.rows.retain(|key, row| *key != id || row.new_network().is_none()),
             NetworkEvent::Matched(id, network) => self.change_new(&id, |new| new.namesake = Some(network.0)),
             NetworkEvent::Refused(id, refusal) => self.change_new(&id, |new| new.refusal = Some(refusal)),
             NetworkEvent::Removing(id) => self.begin_removal(id, context),
             NetworkEvent::Vacated(id, network, removal) => self.vacate(&id, Vacancy::new(network, removal, now)),
-            NetworkEvent::Removed(id) => self.end_removal(&id),
+            NetworkEvent::RemovalAnswered(id) => self.end_removal(&id),
             NetworkEvent::Listed(networks) => self.list(&networks, now),
         }
         NetworkAnswer::Done
@@ -141,7 +141,9 @@ impl NetworkTable {
         for (id, phase) in changed {
             self.change(&id, |row| row.phase = phase);
         }
-        self.rows.retain(|_, row| !row.is_over(context.now));
+
+        // Only a list can tell that a live row has no network.
+        self.rows.retain(|_, row| row.is_live() || !row.is_over(context.now));
     }
 
     fn change(&mut self, id: &str, change: impl FnOnce(&mut NetworkRow)) {
@@ -150,7 +152,7 @@ impl NetworkTable {
         }
     }
 
-    /// Changes a network that the cluster has not accepted. After the loss of its row, such a network counts as settled.
+    /// Changes a network that the cluster has not accepted. A row that a list has restored becomes new again.
     fn change_new(&mut self, id: &str, change: impl FnOnce(&mut NewNetwork)) {
         self.change(id, |row| {
             if row.phase == Phase::Settled {
@@ -173,14 +175,14 @@ impl NetworkTable {
         }
     }
 
-    /// The engine can release the pool of a removed network after a successor has claimed the same subnet. So a release
-    /// counts for a network first.
+    /// Counts a release for a network if possible, and otherwise for a claim. The engine can release the pool of a removed
+    /// network after a successor has claimed the same subnet.
     fn release(&mut self, subnet: IpNet) -> NetworkAnswer {
         if let Some(row) = self.rows.values_mut().find(|row| row.has_to_release(subnet)) {
             Arc::make_mut(row).released.push(subnet);
             return NetworkAnswer::Done;
         }
-        if self.ordered_with(subnet).is_some() {
+        if self.requested_copy_with(subnet).is_some() {
             return NetworkAnswer::Done;
         }
 
@@ -188,9 +190,9 @@ impl NetworkTable {
         NetworkAnswer::Unclaimed
     }
 
-    /// A user's network can look like the ordered copy. Only the engine's answer tells which one needs no comparison.
-    fn deliver(&mut self, copy: Option<&str>) {
-        self.ordered = None;
+    /// Settles the daemon's own copy. A user's network can look the same to the driver, and must still be compared.
+    fn end_copy_request(&mut self, copy: Option<&str>) {
+        self.requested_copy = None;
 
         if let Some(id) = copy.filter(|id| self.new_network(id).is_some()) {
             self.change(id, |row| row.phase = Phase::Settled);
@@ -236,7 +238,7 @@ impl NetworkTable {
         });
     }
 
-    /// Adds the networks that have no row, so that no lost row is lost for good, and marks the rows without a network.
+    /// Adds a row for each network without one. Marks the rows without a network, and removes them later.
     fn list(&mut self, networks: &[SeenNetwork], now: Timestamp) {
         let ours = networks.iter().filter(|network| network.ours);
         let listed: BTreeMap<&String, &SeenNetwork> = ours.map(|network| (&network.id, network)).collect();
@@ -247,6 +249,7 @@ impl NetworkTable {
                 Arc::make_mut(row).unlisted_since = unlisted_since;
             }
         }
+        self.rows.retain(|_, row| !row.is_over(now));
 
         for (id, network) in listed {
             let settled = || NetworkRow::new(&Vec::from_iter(listed_subnets(network)), Phase::Settled);
@@ -290,14 +293,14 @@ impl NetworkTable {
     /// Returns whether the sync loop has yet to tell which network of the cluster a network of the engine is.
     pub fn awaits_report(&self, view: &State, id: &str) -> bool {
         let Some(row) = self.rows.get(id) else { return false };
-        let may_be_ordered = row.pools.iter().any(|pool| self.ordered_with(*pool).is_some());
+        let may_be_own_copy = row.pools.iter().any(|pool| self.requested_copy_with(*pool).is_some());
 
-        may_be_ordered || row.new_network().is_some_and(|new| new.refusal(view).is_none())
+        may_be_own_copy || row.new_network().is_some_and(|new| new.refusal(view).is_none())
     }
 
-    /// Returns the ordered network if it has a subnet. The cluster may have removed the network meanwhile.
-    pub fn ordered_with(&self, subnet: IpNet) -> Option<&Network> {
-        self.ordered.as_deref().filter(|network| pools::has_subnet(network, subnet))
+    /// Returns the network whose copy the daemon is creating, if the network has a subnet. The cluster may have removed the network meanwhile.
+    pub fn requested_copy_with(&self, subnet: IpNet) -> Option<&Network> {
+        self.requested_copy.as_deref().filter(|network| pools::has_subnet(network, subnet))
     }
 
     /// Returns why the cluster refuses a network of the engine.
@@ -309,6 +312,12 @@ impl NetworkTable {
     pub fn refusals<'a>(&'a self, view: &'a State) -> impl Iterator<Item = &'a Refusal> {
         let listed = self.rows.values().filter(|row| row.unlisted_since.is_none());
         listed.filter_map(|row| row.new_network()?.refusal(view))
+    }
+
+    /// Returns whether the engine has a refused network with the name of this network, or is just removing one.
+    fn has_refused(&self, view: &State, network: NetworkId) -> bool {
+        let mut refusals = self.rows.values().filter_map(|row| row.new_network()?.refusal(view));
+        refusals.any(|refusal| refusal.existing() == network)
     }
 
     /// Returns whether the engine has announced the removal of a network.

@@ -24,13 +24,13 @@ pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network
     let request = request(&sync.member.view(), network);
     info!(network = network.name, "creating a network of the cluster in the engine");
 
-    table.record_network(NetworkEvent::Ordered(Box::new(network.clone()))).await;
+    table.record_network(NetworkEvent::CopyRequested(Box::new(network.clone()))).await;
     let created = engine.create(request).await;
     let reported = match &created {
         Ok(id) => report_copy(sync, network, id.clone()).await,
         Err(_) => Ok(()),
     };
-    table.record_network(NetworkEvent::Delivered(created.as_ref().ok().cloned())).await;
+    table.record_network(NetworkEvent::CopyAnswered(created.as_ref().ok().cloned())).await;
 
     match created {
         // The driver refuses the copy of a network that the cluster has removed meanwhile.

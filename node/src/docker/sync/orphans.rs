@@ -155,7 +155,13 @@ async fn remove(sync: &EngineSync, orphan: &Orphan) -> Result<(), SyncError> {
 /// Reports that the engine has no copy of a network, so that the next pass creates one. A loss counts as a repair.
 async fn forget_copy(sync: &EngineSync, network: NetworkId) -> Result<(), SyncError> {
     // Both tests need the copy, so they come before its removal from the state.
-    let is_loss = !has_false_pool(sync, network) && !was_removed(sync, network);
+    let is_replaced = has_false_pool(sync, network);
+    let is_loss = !is_replaced && !was_removed(sync, network);
+
+    // The engine still has such a copy, and its removal needs a majority.
+    if is_replaced {
+        sync.facts.quorum.unless_lost(sync.member.refresh()).await?;
+    }
     sync.member.table().forget_copy(network).await?;
 
     let name = sync.member.view().networks.get(&network).map(|network| network.name.clone());

@@ -35,7 +35,7 @@ pub(super) struct Suspects {
     /// stop between two runs.
     cleared: Runs,
     /// The latest observation in which each running container was cleared.
-    without_doubt: Weak<Observation>,
+    all_cleared: Weak<Observation>,
     sidecars: Sidecars,
 }
 
@@ -87,7 +87,7 @@ impl Suspects {
         let seen = &observed.seen;
 
         // Most passes follow a change of the view, and have the same scan.
-        if self.without_doubt.ptr_eq(&Arc::downgrade(observed)) {
+        if self.all_cleared.ptr_eq(&Arc::downgrade(observed)) {
             return Vec::new();
         }
 
@@ -107,7 +107,7 @@ impl Suspects {
         }
 
         if self.cleared.len() == seen.containers.iter().filter(|container| !container.idle).count() {
-            self.without_doubt = Arc::downgrade(observed);
+            self.all_cleared = Arc::downgrade(observed);
         }
         found
     }

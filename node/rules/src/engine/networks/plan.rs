@@ -32,8 +32,8 @@ impl NetworkTable {
         due.steps.retain(|step| match step {
             EngineStep::Create(network) => {
                 let delay = self.delay(context, network, &seen);
-                let problem = self.blocked_subnet(context, network);
-                let is_due = delay.is_none() && problem.is_none();
+                let problem = self.blocked_subnet(context, network, &seen);
+                let is_due = delay.is_none() && problem.is_none() && !self.has_refused(context.view, network.id);
 
                 delays.extend(delay);
                 due.problems.extend(problem);
@@ -66,7 +66,7 @@ impl NetworkTable {
             }
         }
 
-        // A copy costs time for each container.
+        // A clone costs time for each container.
         if networks == seen.networks {
             Cow::Borrowed(seen)
         } else {
@@ -99,8 +99,8 @@ impl NetworkTable {
         }
     }
 
-    /// Returns how much longer the engine stays without a network. Compose misses its own settings if the network arrives
-    /// while Compose is about to create it.
+    /// Returns how much longer the engine stays without a network. Compose does not apply its file if the network
+    /// arrives just before Compose creates it.
     fn delay(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<Duration> {
         let remaining =
             |vacancy: &Vacancy| absence(network, vacancy.removal(), seen).checked_sub(age(vacancy.since, context.now));
@@ -109,13 +109,17 @@ impl NetworkTable {
         withheld(context.view, context.me, network, context.now).max(absent)
     }
 
-    /// Returns the problem if a subnet of a missing network is a false pool of another network.
-    fn blocked_subnet(&self, context: NetworkContext<'_>, network: &Network) -> Option<String> {
+    /// Returns the problem if the engine keeps a subnet of a missing network for another network of the cluster. The name
+    /// decides, because after a recovery the view gets the other network's copy only later.
+    fn blocked_subnet(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<String> {
+        let is_other = |name: &str| name != network.name && context.view.network_named(name).is_some();
+
         network.subnets.iter().find_map(|subnet| {
-            let other = &self.with_false_pool(context, subnet.cidr)?.name;
+            let mut with_pool = seen.networks.iter().filter(|listed| self.is_pool_of(&listed.id, subnet.cidr));
+            let other = &with_pool.find(|listed| is_other(&listed.name))?.name;
             Some(format!(
-                "the engine cannot get network {}, because it keeps the subnet {} for network {other}: remove this host's \
-                 containers on {other} and create them again, for example with docker compose down and up",
+                "the engine cannot get network {}, because it keeps the subnet {} for network {other}: run docker compose \
+                 down and up for {other} on this host",
                 network.name, subnet.cidr
             ))
         })

@@ -25,7 +25,7 @@ pub enum PoolMeaning {
     /// The engine is about to create a network, or has created one with another network driver.
     Offered,
     /// A network of the engine that the cluster does not have.
-    Stranded,
+    NotInCluster,
     /// Nothing has the pool.
     Unknown,
 }
@@ -53,7 +53,7 @@ impl NetworkTable {
         } else if self.source_of(pool) != PoolSource::Given || view.claims.contains_key(&pool) {
             PoolMeaning::Offered
         } else if self.has_pool(pool) {
-            PoolMeaning::Stranded
+            PoolMeaning::NotInCluster
         } else {
             PoolMeaning::Unknown
         }
@@ -70,6 +70,11 @@ impl NetworkTable {
     /// Returns whether a network of the engine has a pool.
     pub fn has_pool(&self, pool: IpNet) -> bool {
         self.rows_with(pool).next().is_some()
+    }
+
+    /// Returns whether the engine's network with this id has a pool.
+    pub(super) fn is_pool_of(&self, id: &str, pool: IpNet) -> bool {
+        self.rows.get(id).is_some_and(|row| row.is_live() && row.pools.contains(&pool))
     }
 
     /// Returns the network for which a subnet is a false pool. No other network of the engine may have the subnet,

@@ -13,16 +13,16 @@ use serde::{Deserialize, Serialize};
 use super::NetworkRequest;
 use crate::engine::Removal;
 
-/// Every period after which a row ends. No order of events depends on them.
+/// Every period after which a row ends.
 #[derive(Debug, Clone, Copy)]
-enum Timer {
+enum RowTimer {
     /// From the engine's request for a pool until the engine has given the network up.
     Pooled,
     /// From the end of a network until its last call to the driver, and the last list that has the network.
     Ended,
 }
 
-impl Timer {
+impl RowTimer {
     fn is_over(self, since: u64, now: Timestamp) -> bool {
         let period = match self {
             Self::Pooled => Duration::from_secs(60),
@@ -32,7 +32,7 @@ impl Timer {
     }
 }
 
-/// Returns the time since a moment. A clock that was set back ends a period, and does not lengthen it.
+/// Returns the time since a moment. A clock that was set back at most doubles a period.
 pub(super) fn age(since: u64, now: Timestamp) -> Duration {
     Duration::from_millis(now.0.abs_diff(since))
 }
@@ -76,7 +76,7 @@ pub enum PoolSource {
 /// A network of the engine that the cluster has not accepted.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NewNetwork {
-    /// `None`: the request is unknown, or is no user's.
+    /// `None`: the request is unknown, or has invalid options.
     pub(super) request: Option<NetworkRequest>,
     /// Network of the cluster that has a requested subnet or the requested VNI. The new network must have its name.
     pub(super) original: Option<u64>,
@@ -88,7 +88,7 @@ pub struct NewNetwork {
 }
 
 impl NewNetwork {
-    /// Returns a network that relies on nothing in the cluster.
+    /// Returns a new network with a user's settings.
     pub fn requested(request: NetworkRequest, has_handles: bool) -> Self {
         Self { request: Some(request), has_handles, ..Self::default() }
     }
@@ -209,9 +209,11 @@ impl NetworkRow {
     /// Returns whether no decision needs the row any more.
     pub(super) fn is_over(&self, now: Timestamp) -> bool {
         match self.phase {
-            Phase::Pooled { since, .. } => Timer::Pooled.is_over(since, now),
-            Phase::New(_) | Phase::Settled => self.unlisted_since.is_some_and(|since| Timer::Ended.is_over(since, now)),
-            Phase::Removed { since, vacancy, .. } => vacancy.is_none() && Timer::Ended.is_over(since, now),
+            Phase::Pooled { since, .. } => RowTimer::Pooled.is_over(since, now),
+            Phase::New(_) | Phase::Settled => {
+                self.unlisted_since.is_some_and(|since| RowTimer::Ended.is_over(since, now))
+            }
+            Phase::Removed { since, vacancy, .. } => vacancy.is_none() && RowTimer::Ended.is_over(since, now),
         }
     }
 }

@@ -97,6 +97,10 @@ fn a_false_pool_means_the_network_of_its_copy_also_when_another_network_has_the_
     let planned = host.plan(vec![listed(COPY, "app", 1)], vec![container("web", &[(COPY, "")])], true).due;
     assert_eq!(planned.steps, []);
     assert!(planned.problems[0].contains("cannot get network other"), "{planned:?}");
+
+    // After a recovery, the first plan can come before the report of the copy.
+    host.world.ok(gone(host.app.id, host.world.me));
+    assert_eq!(host.plan(vec![listed(COPY, "app", 1)], vec![container("web", &[(COPY, "")])], true).due.steps, []);
 }
 
 #[test]
@@ -130,7 +134,7 @@ fn a_handle_gives_addresses_once_its_network_is_a_copy() {
     host.world.ok(Command::RemoveNetwork { network: host.app.id });
     host.rows = NetworkTable::default();
     host.record(NetworkEvent::Listed(vec![listed(COPY, "app", 9)]));
-    assert_eq!(host.meaning(9), PoolMeaning::Stranded);
+    assert_eq!(host.meaning(9), PoolMeaning::NotInCluster);
 }
 
 #[test]
@@ -144,10 +148,21 @@ fn the_copy_of_a_wiped_disk_is_no_copy() {
 }
 
 #[test]
+fn a_new_network_keeps_its_request_through_an_old_list_and_a_long_restart() {
+    let mut host = Host::new();
+    host.record(created(COPY, 1, false));
+    host.record(NetworkEvent::Listed(Vec::new()));
+
+    host.world.now += Duration::from_secs(3600);
+    host.record(NetworkEvent::Listed(vec![listed(COPY, "app", 1)]));
+    assert!(host.rows.new_network(COPY).and_then(NewNetwork::request).is_some());
+}
+
+#[test]
 fn the_late_release_of_a_removed_network_leaves_the_claim_of_its_successor() {
     let mut host = Host::with_false_pool();
     host.record(NetworkEvent::Removing(COPY.to_owned()));
-    host.record(NetworkEvent::Removed(COPY.to_owned()));
+    host.record(NetworkEvent::RemovalAnswered(COPY.to_owned()));
     host.record(NetworkEvent::Offered(pool(1), PoolSource::Chosen));
 
     assert_eq!(host.record(NetworkEvent::Released(pool(1))), NetworkAnswer::Done);
@@ -162,7 +177,7 @@ fn a_removed_network_of_compose_stays_away_for_its_time_and_leaves_no_row() {
     host.use_compose();
     host.record(NetworkEvent::Removing(COPY.to_owned()));
     host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, Removal::Named));
-    host.record(NetworkEvent::Removed(COPY.to_owned()));
+    host.record(NetworkEvent::RemovalAnswered(COPY.to_owned()));
     assert!(host.rows.has_removed_copy(host.context(), host.app.id));
 
     host.world.ok(gone(host.app.id, host.world.me));
@@ -196,6 +211,9 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
     assert_eq!(host.meaning(1), PoolMeaning::Refused(refusal));
     assert_eq!(steps(&host), []);
 
+    // The engine stops listing a network before it announces the removal.
+    assert_eq!(host.plan(Vec::new(), Vec::new(), true).due.steps, []);
+
     // The refusal ends with either network.
     let mut without_app = host.world.state.clone();
     without_app.networks.remove(&host.app.id);
@@ -207,11 +225,11 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
 }
 
 #[test]
-fn only_the_delivered_copy_needs_no_comparison_of_its_settings() {
+fn only_the_own_copy_needs_no_comparison_of_its_settings() {
     let host = Host::new();
     let mut rows = NetworkTable::default();
     for event in
-        [NetworkEvent::Ordered(Box::new(host.app.clone())), created("own", 0, false), created("user", 0, false)]
+        [NetworkEvent::CopyRequested(Box::new(host.app.clone())), created("own", 0, false), created("user", 0, false)]
     {
         rows.step(host.context(), event);
     }
@@ -219,7 +237,7 @@ fn only_the_delivered_copy_needs_no_comparison_of_its_settings() {
     assert!(rows.awaits_report(&host.world.state, "own"), "the removal must find the network of the copy");
 
     rows.step(host.context(), created("own", 0, false));
-    rows.step(host.context(), NetworkEvent::Delivered(Some("own".to_owned())));
+    rows.step(host.context(), NetworkEvent::CopyAnswered(Some("own".to_owned())));
     assert!(rows.new_network("own").is_none() && rows.new_network("user").is_some());
-    assert!(rows.ordered_with(pool(0)).is_none());
+    assert!(rows.requested_copy_with(pool(0)).is_none());
 }
