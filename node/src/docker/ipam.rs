@@ -41,8 +41,10 @@ const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 /// Maximum time from another engine's claim of a subnet to the creation of its network.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
-/// network, but the sync loop may first have to give up a write.
-const NAME_TIMEOUT: Duration = Duration::from_secs(6);
+/// network.
+pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(4);
+/// Replaces [`NAME_TIMEOUT`] for a handle. Without a majority, the sync loop may first have to give up a write.
+const HANDLE_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the subnet of a known network, or claims a subnet for a new network.
 pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
@@ -242,7 +244,10 @@ pub(super) async fn release_pool(daemon: &Daemon, request: ReleasePool) -> Resul
     let cidr = parse_cidr(&request.pool_id)?;
 
     let answer = member.table().record_network(NetworkEvent::Released(cidr)).await;
-    if answer == NetworkAnswer::Done || member.view().network_with_subnet(cidr).is_some() {
+
+    // Without a list of the engine, the rows can have networks that are long gone.
+    let is_of_network = answer == NetworkAnswer::Done && !daemon.engine.version().is_empty();
+    if is_of_network || member.view().network_with_subnet(cidr).is_some() {
         return Ok(());
     }
 
@@ -291,7 +296,8 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
     }
 
     // No container gets an address before the name is final, because another network may get the name first.
-    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
+    let limit = if handles::is_handle(pool) { HANDLE_TIMEOUT } else { NAME_TIMEOUT };
+    let _ = timeout(limit, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
 
     match (meaning(&member, pool), wanted) {
         (PoolMeaning::Network(network), _) => {

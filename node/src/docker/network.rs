@@ -26,7 +26,7 @@ use tracing::{info, warn};
 
 use super::driver::{check_cluster, connected_socket, parse_address, parse_cidr};
 use super::engine::is_pruning;
-use super::ipam::{both_drivers, network_of_option};
+use super::ipam::{NAME_TIMEOUT, both_drivers, network_of_option};
 use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
@@ -38,8 +38,6 @@ use crate::member::read::ReadExtent;
 
 /// Maximum time for this node to report the containers that Compose has removed before their network.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum time to wait for the name of another host's new network. The handler needs the rest of its time for a write.
-const ORIGINAL_TIMEOUT: Duration = Duration::from_secs(4);
 /// Maximum time to report a removed container to the cluster.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time for the sync loop to create a removed network again.
@@ -226,7 +224,7 @@ async fn original_of(member: &Member, wanted: &CreateNetwork) -> Option<Network>
         let state = member.view();
         state.networks.get(&original).is_some_and(|found| found.provisional && !is_placeholder(&state, found))
     };
-    let _ = timeout(ORIGINAL_TIMEOUT, member.changes().wait_for(|_| !may_get_name())).await;
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| !may_get_name())).await;
 
     member.view().networks.get(&original).filter(|network| !network.provisional).cloned()
 }

@@ -143,7 +143,7 @@ fn a_container_that_replaces_one_on_a_dead_host_has_moved() {
     scene.test_other(Some(Outage::HostDown));
 
     let started = add_successor(&mut scene);
-    assert_eq!(scene.after(&[started]), "container start c240, container move c240");
+    assert_eq!(scene.after(&[started]), "container start c240, container move c240, backend in c240");
     assert!(scene.latest[1].text.contains("restart the clients"), "{:?}", scene.latest);
 }
 
