@@ -3,14 +3,16 @@
 use std::fs;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::Cluster;
+use pontoon_tests::lab::{Cluster, Options, run_with};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
+use super::networks::problem;
 use super::restarts::{TWO, placed};
 use super::sync::{deploy, deploy_on_both};
-use super::{SOON, appears, on_engines, reaches};
+use super::{SOON, appears, knows_the_engines, on_engines, reaches, run_on};
 use crate::services::{mentions, shows};
+use crate::upgrade::{OLD, daemons, replace};
 
 /// Returns the subnet that a host's engine has for the network `app`.
 fn pool(cluster: &Cluster, host: usize) -> Result<String> {
@@ -58,7 +60,7 @@ fn a_false_pool_starts_containers_after_a_recovery_also_if_another_network_has_i
         starts_again(cluster, 0)?;
 
         // The cure of the warning frees the subnet.
-        super::networks::problem(cluster, 0, &["cannot get network other", "docker compose down and up"])?;
+        problem(cluster, 0, &["cannot get network other", "docker compose down and up"])?;
         deploy_again(cluster, 0)?;
         appears(cluster, 0, "other")
     })
@@ -69,7 +71,7 @@ fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
     on_engines(&TWO, |cluster| {
         deploy(cluster, 0, "app", &json!([]))?;
         appears(cluster, 1, "app")?;
-        super::run_on(cluster, 1, "app", "app1", "")?;
+        run_on(cluster, 1, "app", "app1", "")?;
         placed(cluster, 2)?;
 
         cluster.daemon(0).kill9()?;
@@ -82,7 +84,7 @@ fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
         cluster.daemon(1).term()?;
         fs::remove_dir_all(cluster.daemon(1).data_dir().join("table"))?;
         cluster.daemon(1).up()?;
-        super::knows_the_engines(cluster)?;
+        knows_the_engines(cluster)?;
         shows(cluster, 1, "status", |status| {
             status["data_plane"]["first_pass_done"] == true && !mentions(&status["warnings"], &["table of containers"])
         })?;
@@ -108,5 +110,37 @@ fn the_first_deployment_on_a_reinstalled_host_keeps_its_network() -> Result<()> 
         cluster.cli(1).run(&format!("{} --replace h2", cluster.join_line(1, 0)))?;
         deploy(cluster, 1, "app", &json!([]))?;
         reaches(cluster, 1, "app1", "app0")
+    })
+}
+
+/// The upgrade of the second host comes with a boot, so its engine starts before the new daemon has any list.
+#[test]
+fn a_false_pool_of_an_old_daemon_keeps_its_running_and_its_stopped_container() -> Result<()> {
+    run_with(Options { engines: TWO.to_vec(), ..daemons(2, OLD) }, |cluster| {
+        cluster.form()?;
+        knows_the_engines(cluster)?;
+
+        // The releases without a table give a removed copy back at once, and so leave no false pool.
+        let table = cluster.daemon(1).data_dir().join("table");
+        deploy(cluster, 0, "app", &json!([]))?;
+        appears(cluster, 1, "app")?;
+        run_on(cluster, 1, "app", "app1", "--restart always")?;
+        if table.exists() {
+            deploy_again(cluster, 1)?;
+            ensure!(pool(cluster, 1)? != "10.0.0.0/24", "the engine has the real subnet");
+        }
+
+        run_on(cluster, 1, "app", "stopped", "")?;
+        reaches(cluster, 0, "app0", "stopped")?;
+        cluster.engine(1).docker("stop -t 0 stopped")?;
+
+        replace(cluster, 0, None)?;
+        cluster.cut_power(1)?;
+        cluster.daemon(1).options_mut().program = None;
+        cluster.boot(1)?;
+        reaches(cluster, 1, "app1", "app0")?;
+
+        cluster.engine(1).docker("start stopped")?;
+        reaches(cluster, 0, "app0", "stopped")
     })
 }

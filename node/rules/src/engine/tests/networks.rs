@@ -38,16 +38,9 @@ impl Host {
         NetworkContext { view: &self.world.state, me: self.world.me, now: self.world.now }
     }
 
-    /// Records an event, and keeps only what the disk has afterwards.
     fn record(&mut self, event: NetworkEvent) -> NetworkAnswer {
-        let mut changed = self.rows.clone();
-        let answer = changed.step(self.context(), event);
-
-        let before = self.rows.clone();
-        for (key, row) in changed.changes_since(&before) {
-            self.rows.apply(key.to_owned(), serde_json::from_str(&serde_json::to_string(&row).unwrap()).unwrap());
-        }
-        answer
+        let context = NetworkContext { view: &self.world.state, me: self.world.me, now: self.world.now };
+        step_and_restart(&mut self.rows, context, event)
     }
 
     fn meaning(&self, number: u8) -> PoolMeaning {
@@ -69,6 +62,22 @@ impl Host {
         self.world.state.networks.get_mut(&self.app.id).unwrap().labels = labels.into();
         self.world.now += Duration::from_secs(3600);
     }
+}
+
+/// Records an event, and keeps only what the disk has afterwards.
+pub(super) fn step_and_restart(
+    rows: &mut NetworkTable,
+    context: NetworkContext<'_>,
+    event: NetworkEvent,
+) -> NetworkAnswer {
+    let before = rows.clone();
+    let mut changed = rows.clone();
+    let answer = changed.step(context, event);
+
+    for (key, row) in changed.changes_since(&before) {
+        rows.apply(key.to_owned(), serde_json::from_str(&serde_json::to_string(&row).unwrap()).unwrap());
+    }
+    answer
 }
 
 fn pool(number: u8) -> IpNet {

@@ -14,6 +14,9 @@ enum Act {
     ClusterRemoves(usize),
     OtherMakes(&'static str),
     Makes(&'static str),
+    MakesWithHandle(&'static str),
+    /// A user creates a network with a container, before the engine gets the cluster's network with that name.
+    Deploys(&'static str, &'static str),
     MakesFor(usize, &'static str),
     MakesForeign(&'static str),
     LeftBehind(usize, &'static str),
@@ -28,6 +31,7 @@ enum Act {
     Connects(usize, &'static str),
     Disconnects(usize, usize),
     Resets,
+    LosesRecords,
     DiesStarting(usize, bool),
     /// The daemon stops or starts.
     Listens(bool),
@@ -45,6 +49,8 @@ fn act() -> impl Strategy<Value = Act> {
         3 => one().prop_map(Act::ClusterRemoves),
         2 => network().prop_map(Act::OtherMakes),
         3 => network().prop_map(Act::Makes),
+        2 => network().prop_map(Act::MakesWithHandle),
+        3 => (container(), network()).prop_map(|(name, on)| Act::Deploys(name, on)),
         1 => (one(), network()).prop_map(|(at, name)| Act::MakesFor(at, name)),
         1 => network().prop_map(Act::MakesForeign),
         1 => (one(), network()).prop_map(|(at, name)| Act::LeftBehind(at, name)),
@@ -59,6 +65,7 @@ fn act() -> impl Strategy<Value = Act> {
         2 => (one(), network()).prop_map(|(at, on)| Act::Connects(at, on)),
         2 => (one(), one()).prop_map(|(at, place)| Act::Disconnects(at, place)),
         1 => Just(Act::Resets),
+        3 => Just(Act::LosesRecords),
         1 => (one(), any::<bool>()).prop_map(|(at, made)| Act::DiesStarting(at, made)),
         2 => any::<bool>().prop_map(Act::Listens),
         2 => Just(Act::Reports),
@@ -72,6 +79,12 @@ fn carry_out(sim: &mut Sim, act: &Act) {
         Act::ClusterRemoves(at) => sim.cluster_removes(at),
         Act::OtherMakes(name) => sim.other_makes(name),
         Act::Makes(name) => sim.makes(name),
+        Act::MakesWithHandle(name) => sim.makes_with_handle(name),
+        Act::Deploys(name, on) => {
+            sim.other_makes(on);
+            sim.makes(on);
+            sim.creates(name, on);
+        }
         Act::MakesFor(at, name) => {
             sim.makes_for(at, name);
             // The loop runs at once, before a container can use the network.
@@ -97,6 +110,7 @@ fn carry_out(sim: &mut Sim, act: &Act) {
         Act::Connects(at, on) => sim.connects(at, on, "alias"),
         Act::Disconnects(at, place) => sim.disconnects(at, place),
         Act::Resets => sim.resets(),
+        Act::LosesRecords => sim.loses_records(),
         Act::DiesStarting(at, made) => sim.dies_starting(at, made),
         Act::Listens(listens) => sim.listens = listens,
         Act::Reports => sim.reports(),

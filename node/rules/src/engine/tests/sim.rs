@@ -2,22 +2,26 @@
 
 mod again;
 mod check;
+mod networks;
 mod table;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use ipnet::IpNet;
 use pontoon_model::command::{Command, PlaceEndpoint};
 use pontoon_model::id::{ClusterId, NetworkId};
-use pontoon_model::object::{Labels, Sandbox};
+use pontoon_model::object::{EngineSpec, Labels, Sandbox, WrittenSubnet};
 use pontoon_model::rejection::Reason;
 
 use super::{CLUSTER, World, container};
 use crate::containers::seen::{SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use crate::containers::table::{Event, Table};
-use crate::engine::{EngineStep, Orphan, plan};
+use crate::engine::networks::{NetworkEvent, NetworkTable};
+use crate::engine::{EngineStep, Orphan, is_placeholder};
 
-/// Maximum number of rounds until no step is left. Each round plans the steps and executes the steps.
-const ROUNDS: usize = 4;
+/// Maximum number of rounds until no step is left. Each round plans the steps and executes the steps. The longest
+/// way matches a new network, reports it, and replaces it because of its false pool.
+const ROUNDS: usize = 7;
 
 /// A network of the engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +33,8 @@ struct Net {
     ours: Option<(NetworkId, bool)>,
     /// True if the network belongs to a previous cluster of the node.
     left: bool,
+    /// Subnet in the engine.
+    pool: Option<IpNet>,
 }
 
 /// A container's connection to a network.
@@ -57,6 +63,7 @@ struct Container {
 pub(super) struct Sim {
     world: World,
     table: Table,
+    rows: NetworkTable,
     networks: Vec<Net>,
     containers: Vec<Container>,
     /// True if the driver answers.
@@ -70,8 +77,8 @@ pub(super) struct Sim {
 
 impl Sim {
     pub(super) fn new() -> Self {
-        let (table, networks, containers, past, reconnected) = Default::default();
-        Self { world: World::new(), table, networks, containers, listens: true, count: 0, past, reconnected }
+        let (table, rows, networks, containers, past, reconnected) = Default::default();
+        Self { world: World::new(), table, rows, networks, containers, listens: true, count: 0, past, reconnected }
     }
 
     fn id(&mut self) -> String {
@@ -131,8 +138,16 @@ impl Sim {
         if self.named(name).is_some() || !self.listens {
             return;
         }
-        let made = self.world.made(self.world.me, &id).expect("there are subnets enough").id;
-        self.networks.push(Net { id, name: name.to_owned(), ours: Some((made, false)), left: false });
+
+        let made = self.world.made(self.world.me, &id).expect("there are subnets enough");
+        let pool = made.subnets[0].cidr;
+        if self.is_false_pool(pool) {
+            self.world.ok(Command::RemoveNetwork { network: made.id });
+            return;
+        }
+
+        let ours = Some((made.id, false));
+        self.add_network(Net { id, name: name.to_owned(), ours, left: false, pool: Some(pool) }, false);
     }
 
     /// Creates a network in the engine for a network of the cluster: `docker network create -d pontoon --ipam-driver
@@ -144,9 +159,11 @@ impl Sim {
             let _ = self.world.made(self.world.me, &id);
             return;
         };
-        if self.named(name).is_none() && self.listens {
+        let pool = network.subnets[0].cidr;
+        if self.named(name).is_none() && self.listens && !self.is_false_pool(pool) {
             self.copied(network.id, &id);
-            self.networks.push(Net { id, name: name.to_owned(), ours: Some((network.id, true)), left: false });
+            let ours = Some((network.id, true));
+            self.add_network(Net { id, name: name.to_owned(), ours, left: false, pool: Some(pool) }, false);
         }
     }
 
@@ -154,7 +171,7 @@ impl Sim {
     pub(super) fn makes_foreign(&mut self, name: &str) {
         let id = self.id();
         if self.named(name).is_none() {
-            self.networks.push(Net { id, name: name.to_owned(), ours: None, left: false });
+            self.networks.push(Net { id, name: name.to_owned(), ours: None, left: false, pool: None });
         }
     }
 
@@ -265,7 +282,7 @@ impl Sim {
     pub(super) fn dies_starting(&mut self, at: usize, made: bool) {
         let id = self.id();
         let Some(net) = pick(&self.networks, at).filter(|_| self.listens) else { return };
-        let Some((network, _)) = net.ours else { return };
+        let Some(network) = self.network_of_pool(&net) else { return };
         if let Some(address) = self.address(network, None)
             && made
         {
@@ -285,7 +302,8 @@ impl Sim {
     fn joins(&mut self, container: &mut Container, at: usize) -> Option<()> {
         let net = self.meant(&container.places[at])?.clone();
         let endpoint = self.id();
-        if let Some((network, _)) = net.ours {
+        if net.ours.is_some() {
+            let network = self.network_of_pool(&net)?;
             self.endpoint(&net, network, &endpoint, &container.name)?;
         }
         let used: Vec<&str> =
@@ -325,6 +343,10 @@ impl Sim {
             return Err(format!("network {} has active endpoints", net.name));
         }
         self.networks.retain(|other| other.id != net.id);
+        if self.listens && net.ours.is_some() {
+            self.record_network(NetworkEvent::Removing(net.id));
+        }
+
         let Some(known) = self.view().network_of_engine(self.world.me, id).filter(|_| self.listens).cloned() else {
             return Ok(());
         };
@@ -340,12 +362,14 @@ impl Sim {
     }
 
     fn observe(&self) -> SeenEngine {
+        let written = |pool: IpNet| WrittenSubnet { subnet: pool.to_string(), ..WrittenSubnet::default() };
         let network = |net: &Net| SeenNetwork {
             id: net.id.clone(),
             name: net.name.clone(),
             ours: net.ours.is_some(),
             made_for: net.ours.filter(|(_, made_for)| *made_for).map(|(network, _)| network),
             cluster: net.ours.map(|_| if net.left { ClusterId(8) } else { CLUSTER }),
+            written: EngineSpec { subnets: Vec::from_iter(net.pool.map(written)), ..EngineSpec::default() },
             ..SeenNetwork::default()
         };
         let attachment = |place: &Place| SeenAttachment {
@@ -376,8 +400,11 @@ impl Sim {
         let me = self.world.me;
         match step.clone() {
             EngineStep::Name { network, id, name, labels, written } => {
-                match self.world.apply(Command::NameNetwork { network, name, labels, written }) {
-                    Err(refused) if refused.reason == Reason::NetworkNameTaken => self.remove_unused(&id),
+                match self.world.apply(Command::NameNetwork { network, name: name.clone(), labels, written }) {
+                    Err(refused) if refused.reason == Reason::NetworkNameTaken => {
+                        self.join_namesake(network, &id, &name);
+                        Ok(())
+                    }
                     named => named.map(drop).map_err(|refused| refused.message),
                 }
             }
@@ -387,14 +414,20 @@ impl Sim {
                     return Err(format!("network with name {} already exists", there.name));
                 }
                 self.copied(network.id, &id);
-                self.networks.push(Net { id, name: network.name, ours: Some((network.id, true)), left: false });
+
+                let ours = Some((network.id, true));
+                let pool = Some(network.subnets[0].cidr);
+                self.add_network(Net { id, name: network.name, ours, left: false, pool }, false);
                 Ok(())
             }
             // The cluster may have learned of the network since the plan.
             EngineStep::Remove { id, .. } if self.view().network_of_engine(me, &id).is_some() => Ok(()),
             EngineStep::Remove { id, .. } => self.remove_unused(&id),
             EngineStep::Reconnect { name, container_id, .. } => self.reconnect(&name, &container_id),
-            EngineStep::Report(known) => self.carry_out(known.network, Event::Copied(known, [].into())),
+            EngineStep::Report(known) => {
+                self.note_match(&known.id);
+                self.carry_out(known.network, Event::Copied(known, [].into()))
+            }
             EngineStep::Spares(_) => panic!("no plan creates spares"),
             EngineStep::Forget { endpoint, .. } => {
                 self.carry_out(self.world.state.endpoints[&endpoint].network, Event::Removed(endpoint))
@@ -468,13 +501,22 @@ impl Sim {
             self.reports();
             let known = self.world.state.engine_networks.values().filter(|known| known.node == self.world.me);
             self.past.extend(known.map(|known| known.id.clone()));
-            let planned = plan(&self.world.state, self.world.me, &self.observe());
+
+            self.lists();
+            let planned = self.rows.plan(self.context(&self.world.state), &self.observe(), true).due;
             if planned.steps.is_empty() && planned.orphans.is_empty() {
                 assert_eq!(foreign(self), networks, "a network that is not ours was touched");
                 assert_eq!(self.containers, self.with_reconnected(containers));
                 return self.check(&planned.problems);
             }
-            for orphan in planned.orphans {
+
+            // A placeholder's grace period outlasts the report of its copy.
+            let state = &self.world.state;
+            let is_due = |orphan: &Orphan| match orphan {
+                Orphan::Network(id) => planned.steps.is_empty() || !is_placeholder(state, &state.networks[id]),
+                _ => true,
+            };
+            for orphan in Vec::from_iter(planned.orphans.iter().filter(|orphan| is_due(orphan)).cloned()) {
                 self.end(orphan);
             }
             for step in planned.steps {

@@ -17,7 +17,8 @@ impl Sim {
         let (id, ids) = (self.id(), self.world.state.networks.keys().copied().collect::<Vec<_>>());
         if self.named(name).is_none() {
             let network = pick(&ids, at).unwrap_or(NetworkId(9));
-            self.networks.push(Net { id, name: name.to_owned(), ours: Some((network, true)), left: true });
+            let pool = "10.0.0.0/24".parse().ok();
+            self.networks.push(Net { id, name: name.to_owned(), ours: Some((network, true)), left: true, pool });
         }
     }
 

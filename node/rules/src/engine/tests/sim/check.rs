@@ -2,9 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork};
+use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Network};
 
-use super::Sim;
+use super::{Net, Sim};
+use crate::engine::stands_for;
 
 impl Sim {
     /// Asserts that the engine and the cluster agree, or that a problem explains the difference.
@@ -14,11 +15,13 @@ impl Sim {
         let mut mapped = BTreeSet::new();
         for network in state.networks.values() {
             if network.provisional {
-                assert_ne!(network.engine, Some(me), "{network:?} was never named");
+                let is_needed = stands_for(state, network).is_some();
+                assert!(network.engine != Some(me) || is_needed, "{network:?} was never named");
                 continue;
             }
             match state.engine_networks.get(&(network.id, me)) {
                 Some(known) => self.check_known(known, &network.name, &mut mapped),
+                None if self.lacks_subnet(network, problems) => {}
                 None => {
                     let there = self.named(&network.name).unwrap_or_else(|| panic!("no network {}", network.name));
                     let in_the_way = there.ours.is_none() || self.users(there).next().is_some();
@@ -55,6 +58,14 @@ impl Sim {
         assert!(state.leases.values().all(|lease| lease.held_for() != Some(me)), "an address is held for nobody");
     }
 
+    /// Returns whether containers keep a subnet of a network as the pool of another one, and a problem says so.
+    fn lacks_subnet(&self, network: &Network, problems: &[String]) -> bool {
+        let is_in_the_way = |net: &Net| net.pool == Some(network.subnets[0].cidr) && self.users(net).next().is_some();
+        let is_reported = |problem: &String| problem.contains(&format!("cannot get network {},", network.name));
+
+        self.networks.iter().any(is_in_the_way) && problems.iter().any(is_reported)
+    }
+
     /// Asserts that a network has the same name in the engine and in the cluster, and that the cluster knows its
     /// containers.
     fn check_known<'a>(&self, known: &'a EngineNetwork, name: &str, mapped: &mut BTreeSet<&'a str>) {
@@ -65,6 +76,10 @@ impl Sim {
         );
         let users: BTreeSet<(&String, &String)> = self.users(net).map(|(c, _)| (&c.id, &c.name)).collect();
         assert!(known.containers.iter().map(|c| (&c.id, &c.name)).eq(users), "on network {name}: {known:?}");
+        assert_eq!(self.network_of_pool(net), Some(known.network));
+
+        let has_real_subnet = net.pool == Some(self.world.state.networks[&known.network].subnets[0].cidr);
+        assert!(has_real_subnet || !known.containers.is_empty(), "{net:?} is unused, and has a false pool");
         mapped.insert(&known.id);
     }
 }
