@@ -31,8 +31,8 @@ use pontoon_model::time::Timestamp;
 pub use self::plan::NetworkPlan;
 pub use self::pools::{PoolMeaning, listed_subnets};
 pub use self::request::NetworkRequest;
-pub use self::row::{NetworkRow, NewNetwork, PoolSource, Refusal};
-use self::row::{Phase, Vacancy};
+pub use self::row::{NetworkRefusal, NetworkRow, NewNetwork, PoolSource};
+use self::row::{RowPhase, Vacancy};
 use super::Removal;
 use crate::containers::seen::SeenNetwork;
 
@@ -77,7 +77,7 @@ pub enum NetworkEvent {
     /// A new network has the name of this network of the cluster, and is to become its copy.
     Matched(String, NetworkId),
     /// The cluster refuses a new network.
-    Refused(String, Refusal),
+    Refused(String, NetworkRefusal),
     /// The engine removes a network.
     Removing(String),
     /// The removed network was the copy of this network. The time of its absence begins now.
@@ -129,10 +129,14 @@ impl NetworkTable {
         let mut changed = Vec::new();
         for (id, row) in &self.rows {
             match &row.phase {
-                Phase::New(_) if context.named_network(id).is_some() => changed.push((id.clone(), Phase::Settled)),
-                Phase::Removed { since, is_answered, vacancy: Some(vacancy) } if is_filled(vacancy) => {
-                    changed
-                        .push((id.clone(), Phase::Removed { since: *since, is_answered: *is_answered, vacancy: None }));
+                RowPhase::New(_) if context.named_network(id).is_some() => {
+                    changed.push((id.clone(), RowPhase::Settled))
+                }
+                RowPhase::Removed { since, is_answered, vacancy: Some(vacancy) } if is_filled(vacancy) => {
+                    changed.push((
+                        id.clone(),
+                        RowPhase::Removed { since: *since, is_answered: *is_answered, vacancy: None },
+                    ));
                 }
                 _ => {}
             }
@@ -155,10 +159,10 @@ impl NetworkTable {
     /// Changes a network that the cluster has not accepted. A row that a list has restored becomes new again.
     fn change_new(&mut self, id: &str, change: impl FnOnce(&mut NewNetwork)) {
         self.change(id, |row| {
-            if row.phase == Phase::Settled {
-                row.phase = Phase::New(Box::default());
+            if row.phase == RowPhase::Settled {
+                row.phase = RowPhase::New(Box::default());
             }
-            if let Phase::New(new) = &mut row.phase {
+            if let RowPhase::New(new) = &mut row.phase {
                 change(new);
             }
         });
@@ -171,7 +175,7 @@ impl NetworkTable {
         if source == PoolSource::Given {
             self.rows.remove(&key);
         } else {
-            self.rows.insert(key, NetworkRow::new(&[pool], Phase::Pooled { source, since: now.0 }));
+            self.rows.insert(key, NetworkRow::new(&[pool], RowPhase::Pooled { source, since: now.0 }));
         }
     }
 
@@ -195,7 +199,7 @@ impl NetworkTable {
         self.requested_copy = None;
 
         if let Some(id) = copy.filter(|id| self.new_network(id).is_some()) {
-            self.change(id, |row| row.phase = Phase::Settled);
+            self.change(id, |row| row.phase = RowPhase::Settled);
         }
     }
 
@@ -205,7 +209,7 @@ impl NetworkTable {
         }
 
         if id.len() <= MAX_ID_BYTES {
-            self.rows.insert(id, NetworkRow::new(pools, Phase::New(Box::new(new))));
+            self.rows.insert(id, NetworkRow::new(pools, RowPhase::New(Box::new(new))));
         }
     }
 
@@ -215,16 +219,16 @@ impl NetworkTable {
         }
 
         // Compose removes a refused network for its next attempt, and then needs the free name.
-        let refused = self.refusal(context.view, &id).map(Refusal::existing);
+        let refused = self.refusal(context.view, &id).map(NetworkRefusal::existing);
         let vacancy = refused.map(|existing| Vacancy::new(existing, Removal::Named, context.now));
 
-        let row = self.rows.entry(id).or_insert_with(|| NetworkRow::new(&[], Phase::Settled));
-        Arc::make_mut(row).phase = Phase::Removed { since: context.now.0, is_answered: false, vacancy };
+        let row = self.rows.entry(id).or_insert_with(|| NetworkRow::new(&[], RowPhase::Settled));
+        Arc::make_mut(row).phase = RowPhase::Removed { since: context.now.0, is_answered: false, vacancy };
     }
 
     fn vacate(&mut self, id: &str, new: Vacancy) {
         self.change(id, |row| {
-            if let Phase::Removed { vacancy, .. } = &mut row.phase {
+            if let RowPhase::Removed { vacancy, .. } = &mut row.phase {
                 *vacancy = Some(new);
             }
         });
@@ -232,7 +236,7 @@ impl NetworkTable {
 
     fn end_removal(&mut self, id: &str) {
         self.change(id, |row| {
-            if let Phase::Removed { is_answered, .. } = &mut row.phase {
+            if let RowPhase::Removed { is_answered, .. } = &mut row.phase {
                 *is_answered = true;
             }
         });
@@ -252,7 +256,7 @@ impl NetworkTable {
         self.rows.retain(|_, row| !row.is_over(now));
 
         for (id, network) in listed {
-            let settled = || NetworkRow::new(&Vec::from_iter(listed_subnets(network)), Phase::Settled);
+            let settled = || NetworkRow::new(&Vec::from_iter(listed_subnets(network)), RowPhase::Settled);
             self.rows.entry(id.clone()).or_insert_with(settled);
         }
     }
@@ -304,12 +308,12 @@ impl NetworkTable {
     }
 
     /// Returns why the cluster refuses a network of the engine.
-    pub fn refusal(&self, view: &State, id: &str) -> Option<&Refusal> {
+    pub fn refusal(&self, view: &State, id: &str) -> Option<&NetworkRefusal> {
         self.new_network(id)?.refusal(view)
     }
 
     /// Returns the refusals of the networks that the engine lists.
-    pub fn refusals<'a>(&'a self, view: &'a State) -> impl Iterator<Item = &'a Refusal> {
+    pub fn refusals<'a>(&'a self, view: &'a State) -> impl Iterator<Item = &'a NetworkRefusal> {
         let listed = self.rows.values().filter(|row| row.unlisted_since.is_none());
         listed.filter_map(|row| row.new_network()?.refusal(view))
     }
@@ -322,14 +326,14 @@ impl NetworkTable {
 
     /// Returns whether the engine has announced the removal of a network.
     fn is_removed(&self, id: &str) -> bool {
-        self.rows.get(id).is_some_and(|row| matches!(row.phase, Phase::Removed { .. }))
+        self.rows.get(id).is_some_and(|row| matches!(row.phase, RowPhase::Removed { .. }))
     }
 
     /// Returns whether the driver has answered the removal of the copy that the view has of a network.
     pub fn has_removed_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
         let copy = context.view.engine_networks.get(&(network, context.me));
         let row = copy.and_then(|copy| self.rows.get(&copy.id));
-        row.is_some_and(|row| matches!(row.phase, Phase::Removed { is_answered: true, .. }))
+        row.is_some_and(|row| matches!(row.phase, RowPhase::Removed { is_answered: true, .. }))
     }
 
     /// Returns the cause for which the engine lacks a network, if a user has removed its copy.

@@ -5,7 +5,7 @@
 
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
-use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, Refusal};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkRefusal, NetworkRequest};
 use pontoon_rules::engine::{Creation, Removal, gone};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
@@ -115,7 +115,7 @@ async fn refuse(
     let message = format!("Docker's new network {} starts no container: {}", new.name, error.message);
     warn!("{message}");
 
-    let refusal = Refusal::new(existing, message, error.hint);
+    let refusal = NetworkRefusal::new(existing, message, error.hint);
     sync.member.table().record_network(NetworkEvent::Refused(new.id.clone(), refusal)).await;
     Ok(())
 }

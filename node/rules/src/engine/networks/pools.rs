@@ -8,8 +8,8 @@ use ipnet::IpNet;
 use pontoon_model::id::NetworkId;
 use pontoon_model::object::Network;
 
-use super::row::Phase;
-use super::{NetworkContext, NetworkRow, NetworkTable, PoolSource, Refusal};
+use super::row::RowPhase;
+use super::{NetworkContext, NetworkRefusal, NetworkRow, NetworkTable, PoolSource};
 use crate::containers::seen::SeenNetwork;
 use crate::engine::stands_for;
 
@@ -19,7 +19,7 @@ pub enum PoolMeaning {
     /// This network gives out the addresses.
     Network(NetworkId),
     /// A new network that the cluster refuses.
-    Refused(Refusal),
+    Refused(NetworkRefusal),
     /// A new network whose name the cluster does not know yet.
     Unnamed,
     /// The engine is about to create a network, or has created one with another network driver.
@@ -62,7 +62,7 @@ impl NetworkTable {
     /// Returns the origin of a pool that has no network yet.
     pub fn source_of(&self, pool: IpNet) -> PoolSource {
         match self.rows.get(&pool.to_string()).map(|row| &row.phase) {
-            Some(Phase::Pooled { source, .. }) => *source,
+            Some(RowPhase::Pooled { source, .. }) => *source,
             _ => PoolSource::Given,
         }
     }

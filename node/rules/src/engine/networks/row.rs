@@ -44,14 +44,14 @@ pub struct NetworkRow {
     pub(super) pools: Vec<IpNet>,
     /// Pools that the engine has released. It can do so before it announces the removal of the network.
     pub(super) released: Vec<IpNet>,
-    pub(super) phase: Phase,
+    pub(super) phase: RowPhase,
     /// Time of the first list without the network.
     pub(super) unlisted_since: Option<u64>,
 }
 
 /// The progress of a row.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) enum Phase {
+pub(super) enum RowPhase {
     /// The engine has a pool, and is about to create a network.
     Pooled { source: PoolSource, since: u64 },
     /// The engine has created the network, and the cluster has not accepted it.
@@ -84,7 +84,7 @@ pub struct NewNetwork {
     pub(super) namesake: Option<u64>,
     /// True if a pool is a handle. The log then knows nothing of the new network.
     pub(super) has_handles: bool,
-    pub(super) refusal: Option<Refusal>,
+    pub(super) refusal: Option<NetworkRefusal>,
 }
 
 impl NewNetwork {
@@ -127,7 +127,7 @@ impl NewNetwork {
     }
 
     /// Returns the refusal, as long as the cluster has the network that has caused it.
-    pub(super) fn refusal(&self, view: &State) -> Option<&Refusal> {
+    pub(super) fn refusal(&self, view: &State) -> Option<&NetworkRefusal> {
         self.refusal.as_ref().filter(|refusal| view.networks.contains_key(&refusal.existing()))
     }
 }
@@ -135,7 +135,7 @@ impl NewNetwork {
 /// The reason why the cluster's network with the same name cannot get the settings of a new network. No container
 /// starts on the new network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Refusal {
+pub struct NetworkRefusal {
     existing: u64,
     /// The network and the reason.
     pub message: String,
@@ -143,7 +143,7 @@ pub struct Refusal {
     pub hint: String,
 }
 
-impl Refusal {
+impl NetworkRefusal {
     /// Returns a refusal because of the network `existing`.
     pub fn new(existing: NetworkId, message: String, hint: String) -> Self {
         Self { existing: existing.0, message, hint }
@@ -154,8 +154,8 @@ impl Refusal {
     }
 }
 
-impl From<&Refusal> for Rejection {
-    fn from(refusal: &Refusal) -> Self {
+impl From<&NetworkRefusal> for Rejection {
+    fn from(refusal: &NetworkRefusal) -> Self {
         Self::new(Reason::NetworkInUse, &refusal.message, &refusal.hint)
     }
 }
@@ -183,37 +183,37 @@ impl Vacancy {
 }
 
 impl NetworkRow {
-    pub(super) fn new(pools: &[IpNet], phase: Phase) -> Arc<Self> {
+    pub(super) fn new(pools: &[IpNet], phase: RowPhase) -> Arc<Self> {
         Arc::new(Self { pools: pools.to_vec(), released: Vec::new(), phase, unlisted_since: None })
     }
 
     /// Returns whether the engine has created the network, and has announced no removal.
     pub(super) fn is_live(&self) -> bool {
-        matches!(self.phase, Phase::New(_) | Phase::Settled)
+        matches!(self.phase, RowPhase::New(_) | RowPhase::Settled)
     }
 
     pub(super) fn new_network(&self) -> Option<&NewNetwork> {
-        if let Phase::New(new) = &self.phase { Some(new) } else { None }
+        if let RowPhase::New(new) = &self.phase { Some(new) } else { None }
     }
 
     pub(super) fn vacancy(&self) -> Option<&Vacancy> {
-        if let Phase::Removed { vacancy, .. } = &self.phase { vacancy.as_ref() } else { None }
+        if let RowPhase::Removed { vacancy, .. } = &self.phase { vacancy.as_ref() } else { None }
     }
 
     /// Returns whether the engine's next release of a pool can belong to this network.
     pub(super) fn has_to_release(&self, pool: IpNet) -> bool {
-        let is_network = !matches!(self.phase, Phase::Pooled { .. });
+        let is_network = !matches!(self.phase, RowPhase::Pooled { .. });
         is_network && self.pools.contains(&pool) && !self.released.contains(&pool)
     }
 
     /// Returns whether no decision needs the row any more.
     pub(super) fn is_over(&self, now: Timestamp) -> bool {
         match self.phase {
-            Phase::Pooled { since, .. } => RowTimer::Pooled.is_over(since, now),
-            Phase::New(_) | Phase::Settled => {
+            RowPhase::Pooled { since, .. } => RowTimer::Pooled.is_over(since, now),
+            RowPhase::New(_) | RowPhase::Settled => {
                 self.unlisted_since.is_some_and(|since| RowTimer::Ended.is_over(since, now))
             }
-            Phase::Removed { since, vacancy, .. } => vacancy.is_none() && RowTimer::Ended.is_over(since, now),
+            RowPhase::Removed { since, vacancy, .. } => vacancy.is_none() && RowTimer::Ended.is_over(since, now),
         }
     }
 }

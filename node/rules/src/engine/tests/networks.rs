@@ -6,8 +6,8 @@ use pontoon_model::object::WrittenSubnet;
 use super::*;
 use crate::containers::compose;
 use crate::engine::networks::{
-    NetworkAnswer, NetworkContext, NetworkEvent, NetworkPlan, NetworkTable, NewNetwork, PoolMeaning, PoolSource,
-    Refusal,
+    NetworkAnswer, NetworkContext, NetworkEvent, NetworkPlan, NetworkRefusal, NetworkTable, NewNetwork, PoolMeaning,
+    PoolSource,
 };
 
 const COPY: &str = "0123456789abcdef";
@@ -215,7 +215,7 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
     let steps = |host: &Host| host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due.steps;
     assert!(matches!(steps(&host)[..], [EngineStep::Name { .. }]));
 
-    let refusal = Refusal::new(host.app.id, "differs".to_owned(), "undo".to_owned());
+    let refusal = NetworkRefusal::new(host.app.id, "differs".to_owned(), "undo".to_owned());
     host.record(NetworkEvent::Refused(COPY.to_owned(), refusal.clone()));
     assert_eq!(host.meaning(1), PoolMeaning::Refused(refusal));
     assert_eq!(steps(&host), []);
