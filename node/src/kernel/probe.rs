@@ -16,7 +16,7 @@ use nix::sys::socket::bind;
 use pontoon_rules::dataplane::naming::{KernelNames, bridge_name};
 use pontoon_rules::dataplane::probe::ETHERTYPE;
 use pontoon_store::model::id::{Mac, Vni};
-use socket2::{Domain, Protocol, Socket, Type};
+use socket2::{Domain, Protocol, SockFilter, Socket, Type};
 use tokio::io::Interest;
 use tokio::io::unix::AsyncFd;
 
@@ -106,6 +106,19 @@ impl AsRawFd for ProbeSocket {
 impl ProbeSocket {
     fn open(names: &KernelNames, vni: Vni, mac: Mac) -> Result<Self, KernelError> {
         Ok(Self { socket: with_bridge(names, vni, Ok)?, mac, offset: 0 })
+    }
+
+    /// Lets the kernel drop all frames but requests. The replies and the frames of the other socket would wake the daemon.
+    fn accept_only_requests(&self) -> io::Result<()> {
+        let instruction = |code: u32, skip_if_false, value| SockFilter::new(code as u16, 0, skip_if_false, value);
+
+        // The kernel also drops a frame that is too short for the first instruction.
+        self.socket.attach_filter(&[
+            instruction(libc::BPF_LD | libc::BPF_B | libc::BPF_ABS, 0, (self.offset + DIRECTION_FIELD) as u32),
+            instruction(libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K, 1, Direction::Request as u32),
+            instruction(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
+            instruction(libc::BPF_RET | libc::BPF_K, 0, 0),
+        ])
     }
 
     /// Sends a probe, padded to `size` bytes behind the Ethernet header.
@@ -279,6 +292,7 @@ pub async fn answer_probes(names: &KernelNames, vni: Vni, me: Mac) -> Result<Inf
 
 /// Replies to each request, until the socket fails.
 async fn reply_to_requests(bridge: ProbeSocket) -> io::Result<Infallible> {
+    bridge.accept_only_requests()?;
     bridge.socket.set_nonblocking(true)?;
     let bridge = watched(bridge)?;
 
@@ -305,6 +319,26 @@ fn watched(bridge: ProbeSocket) -> io::Result<AsyncFd<ProbeSocket>> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_request_at_the_right_place_wakes_the_responder() {
+        let mac = Mac::new([2, 0, 0, 0, 0, 1]).unwrap();
+        let probe = |kind| Probe { to: mac, from: mac, kind, number: 7 };
+
+        for offset in [0, in_tcp::HEADERS_LENGTH] {
+            let (sender, socket) = Socket::pair(Domain::UNIX, Type::DGRAM, None).unwrap();
+            let responder = ProbeSocket { socket, mac, offset };
+            responder.accept_only_requests().unwrap();
+
+            let other_offset = in_tcp::HEADERS_LENGTH - offset;
+            for (offset, kind) in
+                [(offset, Direction::Reply), (other_offset, Direction::Request), (offset, Direction::Request)]
+            {
+                sender.send(&[&vec![0; offset][..], &probe(kind).encode()].concat()).unwrap();
+            }
+            assert_eq!(responder.receive().unwrap(), Some(probe(Direction::Request)));
+        }
+    }
 
     #[test]
     fn a_probe_is_read_as_it_was_written() {
