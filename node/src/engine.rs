@@ -20,6 +20,8 @@ use tokio::time::{Instant, timeout};
 use pontoon_rules::dataplane::observed::HostFacts;
 pub(crate) use quorum::QuorumMonitor;
 
+use crate::kernel;
+
 /// Maximum age of a created container that is expected to start next. `docker run` starts a container within a second,
 /// on a busy host within a few seconds.
 const FRESH_AGE: Duration = Duration::from_secs(10);
@@ -75,6 +77,23 @@ impl EngineFacts {
         }
 
         self.carried_labels.lock().get(container).cloned().unwrap_or_default()
+    }
+
+    /// Returns the inventory. While the engine does not answer, a container whose process has ended counts as exited: a
+    /// stopping engine answers no inspection, and no endpoint ends with a container on the host's network.
+    pub(crate) fn current_inventory(&self) -> Option<Arc<Inventory>> {
+        let mut inventory = self.inventory.borrow().clone()?;
+        if !self.version().is_empty() {
+            return Some(inventory);
+        }
+
+        let processes = self.processes.lock().clone();
+        for (id, _) in processes.iter().filter(|(_, process)| kernel::namespace_inode(process.pid).is_none()) {
+            if let Some(container) = Arc::make_mut(&mut inventory).containers.get_mut(id) {
+                "exited".clone_into(&mut Arc::make_mut(container).listed.status);
+            }
+        }
+        Some(inventory)
     }
 
     /// Returns name and version of the engine. Empty if the engine is unreachable.

@@ -18,7 +18,6 @@ use crate::daemon::Daemon;
 use crate::daemon::counts::DiscoveryCounts;
 use crate::engine::EngineFacts;
 use crate::error::DaemonError;
-use crate::kernel;
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed};
 
@@ -103,26 +102,13 @@ impl ListingWriter {
     /// Returns the present inputs; `None` without discovery, and until the node has read its engine.
     fn inputs(&mut self) -> Option<Inputs> {
         self.changes.borrow_and_update();
-        let inventory = self.inventory.borrow_and_update().clone()?;
-        let inventory = if self.engine.version().is_empty() { self.with_ends(inventory) } else { inventory };
+        self.inventory.borrow_and_update();
+        let inventory = self.engine.current_inventory()?;
         let table = self.member.table().get()?;
 
         let state = self.member.replica();
         let networks = state.networks.values().filter(|network| !network.discover.is_empty());
         let prefixes = networks.map(|network| (network.id, network.discover.clone())).collect();
         Some(Inputs { inventory, table, prefixes, has_host_listings: state.has_level(HOST_LISTINGS) })
-    }
-
-    /// Marks the containers whose process has ended. A stopping engine answers no inspection, and no endpoint ends with a
-    /// container on the host's network. With live-restore, the processes go on.
-    fn with_ends(&self, mut inventory: Arc<Inventory>) -> Arc<Inventory> {
-        let processes = self.engine.processes.lock().clone();
-
-        for (id, _) in processes.iter().filter(|(_, process)| kernel::namespace_inode(process.pid).is_none()) {
-            if let Some(container) = Arc::make_mut(&mut inventory).containers.get_mut(id) {
-                "exited".clone_into(&mut Arc::make_mut(container).listed.status);
-            }
-        }
-        inventory
     }
 }

@@ -107,7 +107,7 @@ impl Views {
 
         // These come before the state, so that a change in between leaves the version older than the view.
         let revision = member.containers.revision();
-        let inventory = self.daemon.engine.inventory.borrow().clone();
+        let inventory = self.daemon.engine.current_inventory();
         let dead = member.paths().dead_hosts();
         let doubts = member.paths().doubts();
         let observes = member.store().observes();

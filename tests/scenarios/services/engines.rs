@@ -200,7 +200,7 @@ fn a_backend_that_dies_while_its_engine_is_away_leaves_its_service() -> Result<(
         cluster.engine_mut(0).stop()?;
         cluster.engine_mut(0).args_mut().push("--live-restore".into());
         cluster.engine_mut(0).start()?;
-        cluster.cli(0).run("network create app --wait")?;
+        cluster.cli(0).run("network create app --discover x. --wait")?;
         let process = start_two_backends(cluster)?;
 
         cluster.engine_mut(0).stop()?;
@@ -208,6 +208,14 @@ fn a_backend_that_dies_while_its_engine_is_away_leaves_its_service() -> Result<(
         kill(process, Signal::SIGKILL)?;
         has_state(cluster, 0, "w1", "stopped")?;
         has_state(cluster, 0, "w2", "ready")?;
+
+        let socket = cluster.engine(0).discovery_socket().display().to_string();
+        let request = ["--noproxy", "*", "-sS", "--unix-socket", &socket, "http://localhost/containers/json"];
+        wait_for("the end of w1 in the host's own discovery", SOON, || {
+            let running = cluster.hosts()[0].netns.run("curl", &request)?;
+            ensure!(running.contains("/w2") && !running.contains("/w1"), "{running}");
+            Ok(())
+        })?;
 
         cluster.engine_mut(0).start()?;
         cluster.engine(0).docker("start w1")?;
