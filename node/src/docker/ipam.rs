@@ -310,7 +310,9 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
             Ok(address_in(subnet, address))
         }
         // The engine reserves an auxiliary address, or asks for that of `--ip`. The creation of an endpoint would fail.
-        (PoolMeaning::Offered | PoolMeaning::NotInCluster, Some(wanted)) => Ok(address_in(pool, wanted)),
+        (PoolMeaning::Offered | PoolMeaning::NotInCluster | PoolMeaning::Refused(_), Some(wanted)) => {
+            Ok(address_in(pool, wanted))
+        }
         (PoolMeaning::Offered, None) if daemon.engine.version().is_empty() => Err(not_listed(pool)),
         (meaning, _) => Err(no_address(pool, meaning)),
     }

@@ -115,7 +115,10 @@ impl NetworkTable {
             NetworkEvent::Removing(id) => self.begin_removal(id, context),
             NetworkEvent::Vacated(id, network, removal) => self.vacate(&id, Vacancy::new(network, removal, now)),
             NetworkEvent::RemovalAnswered(id) => self.end_removal(&id),
-            NetworkEvent::Listed(networks) => self.list(&networks, now),
+            NetworkEvent::Listed(networks) => {
+                self.list(&networks, now);
+                self.refuse_misnamed(context.view, &networks);
+            }
         }
         NetworkAnswer::Done
     }
@@ -258,6 +261,17 @@ impl NetworkTable {
         for (id, network) in listed {
             let settled = || NetworkRow::new(&Vec::from_iter(listed_subnets(network)), RowPhase::Settled);
             self.rows.entry(id.clone()).or_insert_with(settled);
+        }
+    }
+
+    /// Refuses each new network that has the subnet or the VNI of a network with another name.
+    fn refuse_misnamed(&mut self, view: &State, networks: &[SeenNetwork]) {
+        for listed in networks {
+            let original = self.new_network(&listed.id).and_then(|new| view.networks.get(&new.original()?));
+
+            if let Some(original) = original.filter(|original| original.name != listed.name) {
+                self.change_new(&listed.id, |new| new.refusal = Some(NetworkRefusal::misnamed(&listed.name, original)));
+            }
         }
     }
 

@@ -66,20 +66,12 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
     }
 
     info!(name, "removing a network with our driver from the engine, because the cluster does not have the network");
-    // Read these facts first: the driver forgets them when the engine announces the removal.
-    let new = sync.member.table().network_rows().new_network(id).cloned().unwrap_or_default();
-    let adopted = new.meant_for(&sync.member.view(), name);
+    // The row forgets this when the engine announces the removal.
+    let has_handles = sync.member.table().network_rows().new_network(id).is_some_and(NewNetwork::has_handles);
     engine.remove(id, name).await?;
 
-    if new.has_handles() && adopted.is_none() {
+    if has_handles {
         warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
-    }
-
-    let other_name = adopted.and_then(|network| Some(sync.member.view().networks.get(&network)?.name.clone()));
-    if let Some(other) = other_name
-        && other != name
-    {
-        warn_removed(sync, name, &format!("network {other} has the same subnet; use another subnet"));
     }
     Ok(())
 }
@@ -145,7 +137,7 @@ pub(super) async fn name(
     Ok(())
 }
 
-/// Returns whether a new network relies on a subnet or the VNI of a network with another name.
+/// Returns whether a new network relies on a subnet or the VNI of a network that is gone.
 fn has_foreign_original(sync: &EngineSync, new: &SeenNetwork) -> bool {
     let original = sync.member.table().network_rows().new_network(&new.id).and_then(NewNetwork::original);
     let namesake = sync.member.view().network_named(&new.name).map(|network| network.id);

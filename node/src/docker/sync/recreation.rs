@@ -112,10 +112,9 @@ async fn refuse(
         return Err(error.into());
     }
 
-    let message = format!("Docker's new network {} starts no container: {}", new.name, error.message);
-    warn!("{message}");
+    let refusal = NetworkRefusal::new(&new.name, existing, &error.message, error.hint);
+    warn!("{}", refusal.message);
 
-    let refusal = NetworkRefusal::new(existing, message, error.hint);
     sync.member.table().record_network(NetworkEvent::Refused(new.id.clone(), refusal)).await;
     Ok(())
 }

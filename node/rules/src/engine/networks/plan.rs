@@ -9,7 +9,7 @@ use pontoon_model::object::{EngineNetwork, Network};
 
 use super::row::{Vacancy, age};
 use super::{NetworkContext, NetworkTable};
-use crate::containers::seen::SeenEngine;
+use crate::containers::seen::{SeenEngine, SeenNetwork};
 use crate::engine::{EnginePlan, EngineStep, Orphan, absence, is_of_older_compose, plan, withheld};
 
 /// Result of a comparison between an engine, its rows and the cluster.
@@ -56,7 +56,14 @@ impl NetworkTable {
             view.engine_networks.values().any(|copy| copy.node == me && copy.id == id && !copy.containers.is_empty())
         };
 
+        // The plan would remove such a network as an orphan, and the user would never see the refusal.
+        let is_misnamed = |listed: &SeenNetwork| {
+            let existing = self.refusal(view, &listed.id).and_then(|refusal| view.networks.get(&refusal.existing()));
+            existing.is_some_and(|existing| existing.name != listed.name)
+        };
+
         let mut networks = seen.networks.clone();
+        networks.retain(|listed| !is_misnamed(listed));
         networks.retain(|listed| !self.is_removed(&listed.id) || has_containers(&listed.id));
 
         for listed in &mut networks {

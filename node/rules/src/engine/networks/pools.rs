@@ -34,20 +34,24 @@ impl NetworkTable {
     /// Returns the owner of a pool.
     pub fn meaning(&self, context: NetworkContext<'_>, pool: IpNet) -> PoolMeaning {
         let view = context.view;
-        let in_log = view.network_with_subnet(pool);
-
-        // The placeholder serves an engine that starts before its first list, after an upgrade or the loss of the table.
-        let by_log = in_log.and_then(|found| if found.provisional { stands_for(view, found) } else { Some(found) });
-        if let Some(network) = self.copy_with(context, pool).or(by_log) {
+        if let Some(network) = self.copy_with(context, pool) {
             return PoolMeaning::Network(network.id);
         }
 
-        let mut new_networks = self.rows_with(pool).filter_map(|(_, row)| row.new_network()).peekable();
-        let is_new = new_networks.peek().is_some() || in_log.is_some();
-        if let Some(refusal) = new_networks.find_map(|new| new.refusal(view)) {
+        let new_networks = || self.rows_with(pool).filter_map(|(_, row)| row.new_network());
+        if let Some(refusal) = new_networks().find_map(|new| new.refusal(view)) {
             return PoolMeaning::Refused(refusal.clone());
         }
 
+        // The placeholder serves an engine that starts before its first list, after an upgrade or the loss of the table.
+        let in_log = view.network_with_subnet(pool);
+        let by_log = in_log.and_then(|found| if found.provisional { stands_for(view, found) } else { Some(found) });
+        if let Some(network) = by_log {
+            return PoolMeaning::Network(network.id);
+        }
+
+        // A network that has relied on the subnet of a removed network will never get its name.
+        let is_new = in_log.is_some() || new_networks().any(|new| new.has_handles() || new.original().is_none());
         if is_new {
             PoolMeaning::Unnamed
         } else if self.source_of(pool) != PoolSource::Given || view.claims.contains_key(&pool) {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_model::id::NetworkId;
+use pontoon_model::object::Network;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
@@ -132,8 +133,7 @@ impl NewNetwork {
     }
 }
 
-/// The reason why the cluster's network with the same name cannot get the settings of a new network. No container
-/// starts on the new network.
+/// The conflict of a new network with a network of the cluster. No container starts on the new network.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRefusal {
     existing: u64,
@@ -144,9 +144,20 @@ pub struct NetworkRefusal {
 }
 
 impl NetworkRefusal {
-    /// Returns a refusal because of the network `existing`.
-    pub fn new(existing: NetworkId, message: String, hint: String) -> Self {
-        Self { existing: existing.0, message, hint }
+    /// Returns the refusal of the engine's network `name` because of the network `existing`.
+    pub fn new(name: &str, existing: NetworkId, reason: &str, hint: String) -> Self {
+        Self {
+            existing: existing.0,
+            message: format!("Docker's new network {name} starts no container: {reason}"),
+            hint,
+        }
+    }
+
+    /// Returns the refusal of a network that has the subnet or the VNI of `original`.
+    pub(super) fn misnamed(name: &str, original: &Network) -> Self {
+        let other = &original.name;
+        let hint = format!("run docker compose down here; then use other values, or first remove {other} on all hosts");
+        Self::new(name, original.id, &format!("network {other} has its subnet or its VNI"), hint)
     }
 
     pub(super) fn existing(&self) -> NetworkId {

@@ -215,7 +215,7 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
     let steps = |host: &Host| host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due.steps;
     assert!(matches!(steps(&host)[..], [EngineStep::Name { .. }]));
 
-    let refusal = NetworkRefusal::new(host.app.id, "differs".to_owned(), "undo".to_owned());
+    let refusal = NetworkRefusal::new("app", host.app.id, "differs", "undo".to_owned());
     host.record(NetworkEvent::Refused(COPY.to_owned(), refusal.clone()));
     assert_eq!(host.meaning(1), PoolMeaning::Refused(refusal));
     assert_eq!(steps(&host), []);
@@ -231,6 +231,21 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
     host.record(NetworkEvent::Removing(COPY.to_owned()));
     assert_eq!(host.rows.refusals(&host.world.state).count(), 0);
     assert_eq!(host.absence(), Some(13));
+}
+
+#[test]
+fn a_network_with_the_subnet_of_another_name_is_refused_and_stays() {
+    let mut host = Host::new();
+    let new = NewNetwork::default().with_original(Some(host.app.id)).as_copy();
+    host.record(NetworkEvent::Created(COPY.to_owned(), vec![pool(0)], new));
+    host.record(NetworkEvent::Listed(vec![listed(COPY, "renamed", 0)]));
+
+    let PoolMeaning::Refused(refusal) = host.meaning(0) else { panic!("{:?}", host.meaning(0)) };
+    assert!(refusal.message.contains("renamed starts no container: network app has its subnet"), "{refusal:?}");
+    assert_eq!(host.plan(vec![listed(COPY, "renamed", 0)], Vec::new(), true), NetworkPlan::default());
+
+    host.world.ok(Command::RemoveNetwork { network: host.app.id });
+    assert_eq!(host.meaning(0), PoolMeaning::NotInCluster);
 }
 
 #[test]
