@@ -129,12 +129,12 @@ impl<'a> EngineWatcher<'a> {
         });
     }
 
-    /// Returns the engine's ids of the cluster's networks, according to the state.
+    /// Returns the engine's ids of the cluster's networks, also of the removed copies that will return.
     fn copy_ids(&self) -> BTreeSet<String> {
-        let member = &self.sync.member;
-        let state = member.view();
-        let copies = state.engine_networks.values().filter(|copy| copy.node == member.node());
-        copies.map(|copy| copy.id.clone()).collect()
+        self.sync.member.table().networks(|rows, context| {
+            let copies = context.view.engine_networks.values().filter(|copy| copy.node == context.me);
+            copies.map(|copy| &copy.id).chain(rows.vacated_ids()).cloned().collect()
+        })
     }
 
     /// Keeps containers healthy through a restart of the engine, until a check fails.

@@ -262,3 +262,31 @@ fn a_prune_keeps_the_idle_network_of_another_host() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn stopped_containers_get_their_pruned_network_back_also_across_a_restart_of_the_daemon() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        let project = stopped_project(cluster)?;
+        cluster.engine(0).docker("network prune -f")?;
+        cluster.daemon(0).kill9()?;
+        cluster.daemon(0).up()?;
+
+        wait_for("the container's reconnection", PATIENCE, || {
+            let plane = cluster.status(0)?["data_plane"].take();
+            ensure!(plane["drift"]["docker-container"] == 1, "{plane}");
+            Ok(())
+        })?;
+        project.run("start")?;
+        cluster.engine(0).exec("c0", "ip addr show dev eth0").map(drop)
+    })
+}
+
+fn stopped_project(cluster: &Cluster) -> Result<Project> {
+    let services = format!("  web: {{image: {IMAGE}, container_name: c0}}\n");
+    let project = Project::new(ComposeVersion::Newest, cluster.engine(0), "shop", &services)?;
+
+    project.run("up -d")?;
+    shows(cluster, 0, "network inspect shop_default", |answer| answer.to_string().contains("\"c0\""))?;
+    project.run("stop")?;
+    Ok(project)
+}

@@ -355,6 +355,11 @@ impl NetworkTable {
         self.vacancy(network).map(Vacancy::removal)
     }
 
+    /// Returns the engine's ids of the removed copies that have not returned. Stopped containers can still refer to them.
+    pub fn vacated_ids(&self) -> impl Iterator<Item = &String> {
+        self.rows.iter().filter(|(_, row)| row.vacancy().is_some()).map(|(id, _)| id)
+    }
+
     /// Returns the latest removal of a network's copy.
     fn vacancy(&self, network: NetworkId) -> Option<&Vacancy> {
         self.vacancies().filter(|vacancy| vacancy.network() == network).max_by_key(|vacancy| vacancy.since)
