@@ -502,6 +502,9 @@ async fn remove_from_cluster(
 
     // If all hosts run `down` at once, the host with the last report removes the network.
     if is_of_compose(network) && removal == Removal::Named {
+        // Compose may have disconnected stopped containers, and the engine sends no event for that.
+        daemon.engine.unannounced.notify_one();
+
         let is_reported = || !has_containers_of(&member.replica(), member.node(), network.id);
         let _ = timeout(REPORT_TIMEOUT, member.changes().wait_for(|_| is_reported())).await;
     }

@@ -290,3 +290,16 @@ fn stopped_project(cluster: &Cluster) -> Result<Project> {
     project.run("stop")?;
     Ok(project)
 }
+
+/// Compose disconnects the stopped container, and Docker sends no event for that.
+#[test]
+fn a_stopped_project_that_moves_to_a_bridge_leaves_no_network() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        let file = cluster.file("bridge.yaml");
+        let bridge = json!({ "driver": "bridge", "ipam": { "driver": "default" } });
+        fs::write(&file, json!({ "networks": { "default": bridge } }).to_string())?;
+
+        stopped_project(cluster)?.run(&format!("--file {} up -d", file.display()))?;
+        has_only(cluster, &[])
+    })
+}
