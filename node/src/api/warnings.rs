@@ -235,7 +235,9 @@ fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
     let evidence = format!("the background task {} fails: {}", task.name, task.last_error);
 
     match &*task.name {
-        "docker" if has_engine => Code::SyncFails.of_error(evidence),
+        "docker" if has_engine => {
+            Code::SyncFails.with(evidence, "follow the advice in the evidence, or run pontoon doctor on that host")
+        }
         "docker" => Code::EngineDown
             .with(evidence, "run systemctl start docker on that host, or systemctl restart docker if Docker hangs"),
         name if WRITING_TASKS.contains(&name) => Code::WriteFails.of_error(evidence),
