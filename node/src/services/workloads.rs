@@ -13,7 +13,7 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt;
 use tokio::sync::watch;
 
-use crate::error::DaemonError;
+use crate::error::{DaemonError, unless_over};
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed};
 
@@ -53,11 +53,7 @@ impl Periodic for WorkloadWriter {
         member.warnings.set_texts(Code::ContainerLabel, notes);
 
         for workload in workloads {
-            match member.table().record(workload.network, Event::Labelled(workload)).await {
-                // The endpoint may have ended in the meantime.
-                Err(error) if !error.is_over() => return Err(error),
-                _ => {}
-            }
+            unless_over(member.table().record(workload.network, Event::Labelled(workload)).await)?;
         }
         Ok(PERIOD)
     }

@@ -9,13 +9,14 @@ use pontoon_rules::containers::table::{Answer, Event, with_free_ifnames};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::block::GrantEndpoint;
-use pontoon_store::model::command::{Command, CreateEndpoint, OWNERS, Outcome};
+use pontoon_store::model::command::{Command, CreateEndpoint, OWNERS};
 use pontoon_store::model::object::{Endpoint, Labels};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::workload::Workload;
 use tokio::time::{Instant, timeout, timeout_at};
 
 use super::HostTable;
+use super::plain::endpoint_of;
 use crate::error::{DaemonError, unless_over};
 use crate::kernel;
 use crate::member::WRITE_DEADLINE;
@@ -117,12 +118,5 @@ impl HostTable<'_> {
         }
 
         Ok(self.member.replica().endpoints.get(&endpoint.id).cloned())
-    }
-}
-
-fn endpoint_of(outcome: Outcome) -> Result<Endpoint, DaemonError> {
-    match outcome {
-        Outcome::Endpoint(endpoint) => Ok(endpoint),
-        other => Err(DaemonError::unexpected(&other)),
     }
 }

@@ -104,10 +104,8 @@ impl PlainWrites<'_> {
             })
         };
 
-        match member.propose_with_addresses(end, (network, &addresses), command, None).await? {
-            Outcome::Endpoint(endpoint) => Ok(Answer::Endpoint(Box::new(endpoint))),
-            other => Err(DaemonError::unexpected(&other)),
-        }
+        let outcome = member.propose_with_addresses(end, (network, &addresses), command, None).await?;
+        Ok(Answer::Endpoint(Box::new(endpoint_of(outcome)?)))
     }
 
     /// Returns the endpoints of this node's stopped containers that have one of these addresses.
@@ -165,6 +163,14 @@ impl PlainWrites<'_> {
 
     async fn write(&self, command: Command) -> Result<Outcome, DaemonError> {
         self.member.propose_until(self.end, command, None).await
+    }
+}
+
+/// Returns the endpoint that a command has created or changed.
+pub(super) fn endpoint_of(outcome: Outcome) -> Result<Endpoint, DaemonError> {
+    match outcome {
+        Outcome::Endpoint(endpoint) => Ok(endpoint),
+        other => Err(DaemonError::unexpected(&other)),
     }
 }
 
