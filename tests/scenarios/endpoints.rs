@@ -268,3 +268,11 @@ fn a_released_address_is_free_when_the_hint_says() -> Result<()> {
         wait_for("the address", Duration::from_secs(30), || cluster.cli(0).run(&line)).map(drop)
     })
 }
+
+#[test]
+fn detach_looks_for_a_deleted_namespace_under_its_name() -> Result<()> {
+    alone(|cluster| {
+        cluster.cli(0).refuses("detach --netns deleted", "ENDPOINT_NOT_FOUND", &["/run/netns/deleted"])?;
+        Ok(())
+    })
+}
