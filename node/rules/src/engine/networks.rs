@@ -1,5 +1,6 @@
 //! The networks of this host's engine, with one row for each (docs/decisions/networks.md). [`NetworkTable::step`] takes
-//! the engine's calls and its lists. The driver and the sync loop only record events, and ask the table.
+//! the engine's calls and its lists. The driver and the sync loop record the events, and write to the log what the rows
+//! call for.
 //!
 //! ```text
 //!          Offered           Created         the view has the copy
@@ -296,11 +297,16 @@ impl NetworkTable {
     /// Returns whether the engine has a network of the cluster. The view can still have a removed copy, or the copy of a
     /// disk that was wiped.
     pub fn has_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
-        let copy = context.view.engine_networks.get(&(network, context.me));
-        let Some(row) = copy.and_then(|copy| self.rows.get(&copy.id)) else { return false };
+        let Some(row) = self.row_of_copy(context, network) else { return false };
 
         // The engine lists a new network only a moment after its creation.
         row.new_network().is_some() || (row.is_live() && row.unlisted_since.is_none())
+    }
+
+    /// Returns the row of the copy that the view has of a network.
+    fn row_of_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> Option<&NetworkRow> {
+        let copy = context.view.engine_networks.get(&(network, context.me))?;
+        self.rows.get(&copy.id).map(Arc::as_ref)
     }
 
     /// Returns a network that the cluster has not accepted yet.
@@ -316,7 +322,8 @@ impl NetworkTable {
         may_be_own_copy || row.new_network().is_some_and(|new| new.refusal(view).is_none())
     }
 
-    /// Returns the network whose copy the daemon is creating, if the network has a subnet. The cluster may have removed the network meanwhile.
+    /// Returns the network whose copy the daemon is creating, if the network has a subnet. The cluster may have removed
+    /// the network meanwhile.
     pub fn requested_copy_with(&self, subnet: IpNet) -> Option<&Network> {
         self.requested_copy.as_deref().filter(|network| pools::has_subnet(network, subnet))
     }
@@ -345,8 +352,7 @@ impl NetworkTable {
 
     /// Returns whether the driver has answered the removal of the copy that the view has of a network.
     pub fn has_removed_copy(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
-        let copy = context.view.engine_networks.get(&(network, context.me));
-        let row = copy.and_then(|copy| self.rows.get(&copy.id));
+        let row = self.row_of_copy(context, network);
         row.is_some_and(|row| matches!(row.phase, RowPhase::Removed { is_answered: true, .. }))
     }
 

@@ -1,6 +1,5 @@
 //! Checks of the path MTU to the other nodes.
 
-use crate::engine::named_networks;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
@@ -12,6 +11,7 @@ use pontoon_proto::ShellCommand;
 use super::cluster::{ClusterView, Greeting};
 use super::network::lower_mtus;
 use super::{Check, Finding};
+use crate::engine::named_networks;
 
 /// Sizes of IP packets, in bytes, by the data address of the destination node.
 pub type PathSizes = BTreeMap<IpAddr, BTreeSet<u32>>;

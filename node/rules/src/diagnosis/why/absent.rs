@@ -1,6 +1,5 @@
 //! The step for a name that leads to no running container.
 
-use crate::engine::named_networks;
 use std::net::IpAddr;
 
 use pontoon_model::id::NetworkId;
@@ -15,6 +14,7 @@ use super::ends::Found;
 use super::hosts::docker;
 use super::question::Called;
 use super::{ClusterFacts, FollowUp, Missing, Question, WalkStep};
+use crate::engine::named_networks;
 
 /// Maximum number of edits between a misspelt name and the name that a cure suggests.
 const MAX_EDITS: usize = 2;

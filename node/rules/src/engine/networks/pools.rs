@@ -90,8 +90,7 @@ impl NetworkTable {
     /// Returns whether the copy of a network has a false pool.
     pub fn has_false_pool(&self, context: NetworkContext<'_>, network: NetworkId) -> bool {
         let Some(network) = context.view.networks.get(&network) else { return false };
-        let copy = context.view.engine_networks.get(&(network.id, context.me));
-        let row = copy.and_then(|copy| self.rows.get(&copy.id)).filter(|row| row.is_live());
+        let row = self.row_of_copy(context, network.id).filter(|row| row.is_live());
 
         row.is_some_and(|row| row.pools.iter().any(|pool| !has_subnet(network, *pool)))
     }
