@@ -46,7 +46,7 @@ impl ConnectionService for Connections {
 
         let network = &request.get_ref().network;
         if !network.is_empty() {
-            let name = find_network(&member.replica(), network)?.name.clone();
+            let name = find_network(&member.view(), network)?.name.clone();
             listed.connections.retain(|connection| connection.network == name);
         }
 
@@ -101,7 +101,7 @@ pub(crate) async fn survey(daemon: &Daemon, member: &Member) -> Survey {
 
 /// Adds this host's sample to the answer of an inquiry.
 pub(super) async fn add_sample(daemon: &Daemon, member: &Arc<Member>, answer: &mut v1::InquireResponse) {
-    if member.replica().networks.values().any(Network::is_policed) {
+    if member.view().networks.values().any(Network::is_policed) {
         answer.problems.extend(drops::collect(member, &daemon.config.names()).await.err());
     }
 
@@ -152,7 +152,7 @@ fn read_sockets(member: &Member) -> Reading {
             let name = &endpoints[0].name;
             reading.problems.push(format!("{name} has {MAX_SOCKETS} sockets or more, and some may not be counted"));
         }
-        reading.sample.counts.extend(count(&member.replica(), endpoints, &sockets));
+        reading.sample.counts.extend(count(&member.view(), endpoints, &sockets));
         let container = SampledContainer { sandbox, endpoints, sockets: &sockets };
         reading.sample.default_routes.extend(container.sample(member, &host));
     }

@@ -224,7 +224,7 @@ impl NetworkService for Networks {
         let member = self.0.member()?;
 
         // An observer fetches only the objects of the address's network.
-        let network = network_with(&member.replica(), address).map(|network| network.name.clone());
+        let network = network_with(&member.view(), address).map(|network| network.name.clone());
         let basis = member.read(request.read, ReadExtent::Network(&network.unwrap_or_default())).await;
 
         let state = basis.state(&member);

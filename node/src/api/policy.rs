@@ -207,7 +207,7 @@ async fn view(
 /// Asks all hosts for their refusals on a network. A host keeps the refusals of containers that are gone.
 pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDropsResponse, DaemonError> {
     let member = daemon.member()?;
-    let network = find_network(&member.replica(), network)?.clone();
+    let network = find_network(&member.view(), network)?.clone();
 
     let nodes = member.replica().nodes.values().filter(|node| !node.voter_only).map(|node| node.id).collect();
     let request = v1::InquireRequest { drops_of: network.id.0, ..Default::default() };

@@ -56,7 +56,7 @@ impl Periodic for ListingWriter {
 
         let ListingChanges { listings, hidden } = match &inputs {
             Some(inputs) => {
-                let state = self.member.replica();
+                let state = self.member.view();
                 listings::changes_with_host(&state, self.member.node(), &inputs.table, &inputs.inventory)
             }
             None => ListingChanges::default(),
@@ -106,7 +106,7 @@ impl ListingWriter {
         let inventory = self.engine.current_inventory()?;
         let table = self.member.table().get()?;
 
-        let state = self.member.replica();
+        let state = self.member.view();
         let networks = state.networks.values().filter(|network| !network.discover.is_empty());
         let prefixes = networks.map(|network| (network.id, network.discover.clone())).collect();
         Some(Inputs { inventory, table, prefixes, has_host_listings: state.has_level(HOST_LISTINGS) })

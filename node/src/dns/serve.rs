@@ -102,7 +102,9 @@ struct QueriedService {
 impl QueriedService {
     /// Returns whether the reconcile loop has written the service into the tables of the client.
     fn is_translated(self, status: &DataPlaneStatus) -> bool {
-        status.reconciled_index >= self.id.index() && status.clients.contains(&self.client)
+        // A drawn id tells no time. Such a service enters the tables before its first backend runs.
+        let has_service = self.id.is_drawn() || status.reconciled_index >= self.id.index();
+        has_service && status.clients.contains(&self.client)
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) fn describe(engine: &EngineFacts, member: &Member, facts: &mut HostFa
     let mut subnets = engine.foreign_subnets.lock().clone();
     let observed = engine.observed.lock().clone();
     if let Some(observed) = observed {
-        subnets.extend(of_earlier_clusters(&member.replica(), &observed.seen));
+        subnets.extend(of_earlier_clusters(&member.view(), &observed.seen));
     }
 
     // The subnet of a bridge is a route already.

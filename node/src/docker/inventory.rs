@@ -54,7 +54,7 @@ pub(super) async fn follow(
     mut scans: watch::Receiver<Scan>,
 ) -> Result<Infallible, EngineError> {
     loop {
-        if !sync.member.replica().has_discovery() {
+        if !sync.member.view().has_discovery() {
             sync.facts.inventory.send_if_modified(|inventory| inventory.take().is_some());
             until_discovery_is(sync, true).await;
         }
@@ -198,7 +198,7 @@ fn publish(sync: &EngineSync, new: Inventory) {
 
 async fn until_discovery_is(sync: &EngineSync, is_on: bool) {
     let mut changes = sync.member.changes();
-    while sync.member.replica().has_discovery() != is_on {
+    while sync.member.view().has_discovery() != is_on {
         changed(&mut changes).await;
     }
 }

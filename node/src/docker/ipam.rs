@@ -12,7 +12,7 @@ use pontoon_rules::containers::table::Event;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::engine::is_name;
-use pontoon_rules::engine::networks::{NetworkAnswer, NetworkEvent, PoolMeaning, PoolSource};
+use pontoon_rules::engine::networks::{NetworkAnswer, NetworkEvent, PoolMeaning, PoolRequest, PoolSource, is_handle};
 use pontoon_store::model::command::{ClaimSubnet, Command, Outcome};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Family, Network};
@@ -24,7 +24,7 @@ use tokio::time::timeout;
 use super::driver::{check_cluster, parse_address, parse_cidr};
 use super::start::Starting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
-use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, UNANSWERED, foreign, handles};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, UNANSWERED, foreign};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
@@ -41,10 +41,8 @@ const CONTAINER_NAME: &str = "com.docker.network.endpoint.name";
 /// Maximum time from another engine's claim of a subnet to the creation of its network.
 const CLAIM_TIMEOUT: Duration = Duration::from_secs(2);
 /// Maximum time to wait for the name of a new network. An engine reports the name about 20 ms after creating the
-/// network.
-pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(4);
-/// Replaces [`NAME_TIMEOUT`] for a handle. Without a majority, the sync loop may first have to give up a write.
-const HANDLE_TIMEOUT: Duration = Duration::from_secs(6);
+/// network, but the sync loop may first have to give up a write.
+pub(super) const NAME_TIMEOUT: Duration = Duration::from_secs(6);
 
 /// Returns the subnet of a known network, or claims a subnet for a new network.
 pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Result<IpNet, DaemonError> {
@@ -70,27 +68,44 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         return Err(DaemonError::new(Reason::InvalidName, message, "omit --ipam-opt"));
     }
 
-    // Without a majority, a handle can stand in for a subnet that the cluster would choose.
-    let is_automatic = cidr.is_none_or(is_size);
     if daemon.engine.quorum.is_lost()
-        && is_automatic
-        && let Some(handle) = handles::create(&member, family).await
+        && let Some(pool) = local_pool(daemon, &member, family, cidr).await
     {
-        return Ok(handle);
+        return Ok(pool);
     }
 
     match claim(daemon, &member, ClaimSubnet { node: member.node(), family, cidr, ip_range }).await {
         Err(error) if error.is_unwritten() => {
-            if is_automatic && let Some(handle) = handles::create(&member, family).await {
+            if let Some(pool) = local_pool(daemon, &member, family, cidr).await {
                 daemon.engine.quorum.mark_lost();
-                return Ok(handle);
+                return Ok(pool);
             }
 
-            let message = format!("a new network needs a majority: {}", error.message);
+            let cause = match cidr.filter(|cidr| !is_size(*cidr)) {
+                Some(_) => "if it names its subnet",
+                None => "while this host has no reserve of subnets",
+            };
+            let message = format!("a new network needs a majority {cause}: {}", error.message);
             Err(DaemonError { message, ..error })
         }
         claimed => claimed,
     }
+}
+
+/// Returns a pool that the host chooses without the log; `None` if the user has chosen the subnet.
+async fn local_pool(daemon: &Daemon, member: &Member, family: Family, cidr: Option<IpNet>) -> Option<IpNet> {
+    if !cidr.is_none_or(is_size) || !member.table().exists() {
+        return None;
+    }
+
+    // The replica has the routes from before the outage.
+    let facts = facts_now(member, daemon.config.names()).await.ok()?;
+    let main_routes = facts.routes.iter().filter(|route| !route.is_advisory()).map(|route| route.destination);
+    let routes = main_routes.chain(daemon.engine.foreign_subnets.lock().clone()).collect();
+
+    let request = PoolRequest { family, prefix: cidr.map(|size| size.prefix_len()), routes, random: rand::random() };
+    let answer = member.table().record_network(NetworkEvent::Requested(request)).await;
+    if let NetworkAnswer::Pool(pool) = answer { Some(pool) } else { None }
 }
 
 /// Parses a subnet of a request; `None` for an empty field.
@@ -296,8 +311,7 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
     }
 
     // No container gets an address before the name is final, because another network may get the name first.
-    let limit = if handles::is_handle(pool) { HANDLE_TIMEOUT } else { NAME_TIMEOUT };
-    let _ = timeout(limit, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
 
     match (meaning(&member, pool), wanted) {
         (PoolMeaning::Network(network), _) => {
@@ -314,6 +328,7 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
             Ok(address_in(pool, wanted))
         }
         (PoolMeaning::Offered, None) if daemon.engine.version().is_empty() => Err(not_listed(pool)),
+        (PoolMeaning::Unnamed, _) if daemon.engine.quorum.is_lost() || is_handle(pool) => Err(needs_majority()),
         (meaning, _) => Err(no_address(pool, meaning)),
     }
 }
@@ -325,11 +340,21 @@ fn not_listed(pool: IpNet) -> DaemonError {
     DaemonError::new(Reason::NetworkProvisional, message, "start the container again")
 }
 
+/// Returns the error for a new network that the host cannot accept alone.
+fn needs_majority() -> DaemonError {
+    let message = "Docker has created this network without a majority, which new settings need, and a new name on a host \
+                   without a reserve of subnets";
+
+    // Compose would drop the aliases of containers that survive their network.
+    let hint = "run docker compose down, or docker network rm; then create the network with its old name and settings, or \
+                wait until pontoon status shows a leader";
+    DaemonError::new(Reason::NetworkNotFound, message, hint)
+}
+
 /// Returns the reason why a container gets no address of a pool.
 fn no_address(pool: IpNet, meaning: PoolMeaning) -> DaemonError {
     match meaning {
         PoolMeaning::Refused(refusal) => Rejection::from(&refusal).into(),
-        PoolMeaning::Unnamed if handles::is_handle(pool) => handles::no_network(),
         PoolMeaning::Unnamed => {
             let seconds = NAME_TIMEOUT.as_secs();
             let message = format!("the cluster has not learnt the name of this new network within {seconds} s");

@@ -12,6 +12,7 @@
 //! - `inventory`: the details of the containers that discovery serves
 //! - `scan`: the result of a scan; `inspections` is its cache of inspections
 //! - `context`: dependencies of the sync loop
+//! - `reconnection`: gives running containers other addresses
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
 //! - `checks`: checks of the engine and of the sockets for `pontoon doctor`; `mounts` finds the discovery socket's mounts
@@ -19,7 +20,6 @@
 //! - `plugin`: plugin socket
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
 //! - `identity`: names and labels of a container before it runs
-//! - `handles`: pools that the host chooses without a majority
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
 //! - `driver`: checks and parsers that the driver's calls share
@@ -45,7 +45,6 @@ mod endpoint;
 mod engine;
 mod exits;
 pub(crate) mod foreign;
-mod handles;
 mod identity;
 mod ignored;
 mod inspections;
@@ -57,6 +56,7 @@ mod mounts;
 mod network;
 mod plugin;
 mod ports;
+mod reconnection;
 pub(crate) mod rejoin;
 mod revive;
 pub(crate) mod runs;

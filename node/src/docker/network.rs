@@ -7,7 +7,7 @@ use ipnet::IpNet;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::containers::table::Event;
-use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork, PoolSource};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, NewNetwork, PoolSource, is_handle};
 use pontoon_rules::engine::{
     Creation, DISCOVER_OPTION, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_placeholder,
     is_unused, original_prefixes, placeholder_of, survives_prune,
@@ -15,6 +15,7 @@ use pontoon_rules::engine::{
 use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
+use pontoon_store::model::declaration::DraftNetwork;
 use pontoon_store::model::discovery::parse_prefixes;
 use pontoon_store::model::id::{NetworkId, NodeId, Vni};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
@@ -30,7 +31,7 @@ use super::ipam::{NAME_TIMEOUT, both_drivers, network_of_option};
 use super::wire::{self, IpamData};
 use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
 use crate::daemon::Daemon;
-use crate::error::DaemonError;
+use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::containers::removal::{self, silent_holders};
 use crate::member::leader::CLUSTER_TIMEOUT;
@@ -72,7 +73,7 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
     let wanted = wanted_network(&member, &request, options);
     match copy_in_progress(&member, &request) {
         Some(network) => accept_copy(&member, &request, &network, wanted.ok()).await,
-        None => create_for_user(&member, &request, wanted?).await,
+        None => create_for_user(daemon, &member, &request, wanted?).await,
     }
 }
 
@@ -143,6 +144,7 @@ async fn accept_copy(
 
 /// Begins a user's network. The sync loop completes the creation, when the engine tells the name and the labels.
 async fn create_for_user(
+    daemon: &Daemon,
     member: &Member,
     request: &wire::CreateNetwork,
     mut wanted: CreateNetwork,
@@ -151,9 +153,9 @@ async fn create_for_user(
 
     let rows = member.table().network_rows();
     let has_source = |subnet: &WantedSubnet, source| rows.source_of(subnet.cidr) == source;
-    let has_handles = wanted.subnets.iter().any(|subnet| has_source(subnet, PoolSource::Handle));
+    let is_local = wanted.subnets.iter().any(|subnet| has_source(subnet, PoolSource::Local));
 
-    // The user's own settings have neither the subnets that the cluster has chosen, nor the handles.
+    // The user's own settings lack the subnets that the cluster or the host has chosen.
     let mut settings = wanted.clone();
     settings.subnets.retain(|subnet| has_source(subnet, PoolSource::Given));
 
@@ -169,21 +171,58 @@ async fn create_for_user(
         wanted.no_ipv4 = wanted.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6());
         wanted.vni = None;
         wanted.reservations.clear();
+    } else if is_local {
+        check_local(member, &settings, &wanted)?;
     }
 
-    // The engine gets handles only without a majority, so a write would fail.
-    let new = NewNetwork::requested((&settings).into(), has_handles).with_original(original.map(|found| found.id));
-    if has_handles || wanted.subnets.is_empty() {
+    // The engine gets a local pool only without a majority, so a write would fail.
+    let new = NewNetwork::requested((&settings).into(), is_local).with_original(original.map(|found| found.id));
+    if is_local || wanted.subnets.is_empty() {
         record_created(member, request, new.as_copy()).await;
         return Ok(());
     }
 
     record_created(member, request, new).await;
-    let written = create_provisional(member, wanted).await;
-    if written.is_err() {
-        member.table().record_network(NetworkEvent::Failed(request.network_id.clone())).await;
+    let Err(error) = create_provisional(member, wanted).await else { return Ok(()) };
+
+    let id = request.network_id.clone();
+    if error.is_unwritten() && go_on_alone(daemon, member, &id).await {
+        return Ok(());
     }
-    written
+    member.table().record_network(NetworkEvent::Failed(id)).await;
+    Err(error)
+}
+
+/// Refuses the settings that a draft could not have, while Docker can still show the error as the result of the creation.
+fn check_local(member: &Member, settings: &CreateNetwork, wanted: &CreateNetwork) -> Result<(), DaemonError> {
+    if !NetworkRequest::from(settings).is_automatic() {
+        let message = "a new network needs a majority if it names its subnet or its VNI";
+        return Err(DaemonError::new(
+            ErrorKind::NoQuorum,
+            message,
+            "omit both, or wait until pontoon status shows a leader",
+        ));
+    }
+
+    // A handle becomes no draft.
+    if wanted.subnets.iter().any(|subnet| is_handle(subnet.cidr)) {
+        return Ok(());
+    }
+
+    let draft = DraftNetwork { request: wanted.clone(), written: EngineSpec::default() };
+    Ok(member.view().check_draft(&draft)?)
+}
+
+/// Lets the host finish a creation that has lost the majority. Returns false if the network needs the log.
+pub(super) async fn go_on_alone(daemon: &Daemon, member: &Member, id: &str) -> bool {
+    let table = member.table();
+    let is_possible = table.exists() && table.networks(|rows, context| rows.may_become_draft(context, id));
+
+    if is_possible {
+        daemon.engine.quorum.mark_lost();
+        table.record_network(NetworkEvent::Unanswered(id.to_owned())).await;
+    }
+    is_possible
 }
 
 /// Refuses a subnet that the engine keeps as the false pool of another network.
@@ -429,6 +468,12 @@ async fn remove_placeholder(daemon: &Daemon, member: &Member, copy: &str) {
 /// Reports the removal of the engine's network with this id. Returns the network if the engine gets it back at once.
 async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Option<NetworkId>, DaemonError> {
     let Some(network) = network_of_engine(member, id).await else { return Ok(None) };
+
+    // No other host has a draft, so it ends with its copy.
+    if network.draft {
+        return member.table().forget_copy(network.id).await.map(|()| None);
+    }
+
     let removal = cause_of_removal(daemon).await;
     let vacated = NetworkEvent::Vacated(id.to_owned(), network.id, removal);
     if !network.provisional {

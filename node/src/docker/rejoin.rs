@@ -1,9 +1,7 @@
 //! Takes the containers of an old host into a recovered cluster. A running container keeps its addresses and the name
 //! of its interface if the cluster can give them. Otherwise the engine connects the container again.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
-use std::{fs, io};
 
 use pontoon_proto::ShellCommand;
 use pontoon_rules::cluster::rejoin::successor;
@@ -13,12 +11,10 @@ use pontoon_store::model::command::PlaceEndpoint;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, Placement};
 use pontoon_store::model::state::State;
-use pontoon_store::write_durably;
-use serde::{Deserialize, Serialize};
 use tokio::time::timeout;
 
-use super::engine::{Engine, EngineError};
-use super::listed::EndpointSettings;
+use super::engine::Engine;
+use super::reconnection::{MoveError, Reconnection, loss};
 use super::start::Starting;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
@@ -26,22 +22,6 @@ use crate::member::Member;
 
 /// Maximum time until this node has its table, or the engine a new copy of a network.
 const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// Failure that ends the move of a network.
-#[derive(Debug, thiserror::Error)]
-enum MoveError {
-    #[error(transparent)]
-    Engine(#[from] EngineError),
-    #[error("cannot write into the data folder: {0}")]
-    Disk(#[from] io::Error),
-}
-
-/// A container between its old and its new connection. The engine forgets the settings, so a file keeps them.
-#[derive(Debug, Serialize, Deserialize)]
-struct Detached {
-    name: String,
-    settings: Option<EndpointSettings>,
-}
 
 /// The move of the containers on one network.
 struct NetworkMove<'a> {
@@ -110,14 +90,6 @@ async fn adopt(member: &Member, copy: &EngineNetwork, network: NetworkId) -> Res
     member.table().record_copy(EngineNetwork { network, node: member.node(), ..copy.clone() }).await
 }
 
-/// Returns the warning for a network whose containers cannot move.
-fn loss(network: &str, why: &str) -> String {
-    format!(
-        "containers have lost the network {network}: {why}; remove them and create them again, for example with docker \
-         compose down and docker compose up"
-    )
-}
-
 impl NetworkMove<'_> {
     /// Keeps the endpoints of as many containers as possible, and connects the other containers again.
     async fn run(&mut self, engine: &Engine) -> Result<(), MoveError> {
@@ -167,23 +139,9 @@ impl NetworkMove<'_> {
 
     /// Takes containers off the network, and puts them on the cluster's network with their settings.
     async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) -> Result<(), MoveError> {
-        // The file of an interrupted move has settings that the engine has forgotten, so its entries win.
         let file = self.new.daemon.config.data_dir.join(format!("rejoin-{}.json", self.copy.network));
-        let earlier = fs::read(&file).unwrap_or_default();
-        let mut detached: BTreeMap<String, Detached> = serde_json::from_slice(&earlier).unwrap_or_default();
-
-        for SeenContainer { id, name, .. } in containers {
-            let inspection = engine.inspect(id).await?;
-            let settings = inspection.and_then(|mut found| found.network_settings.networks.remove(self.name)).flatten();
-            detached.entry(id.clone()).or_insert(Detached { name: name.clone(), settings });
-        }
-        write_durably(&file, &serde_json::to_vec(&detached).map_err(io::Error::other)?)?;
-
-        for container in containers {
-            if let Err(error) = engine.detach(&container.name, self.name).await {
-                self.warnings.push(loss(self.name, &error.to_string()));
-            }
-        }
+        let mut reconnection = Reconnection::open(engine, self.name, file);
+        reconnection.detach(containers).await?;
 
         // The sync loop replaces a copy with other settings, now that no container uses it. The engine sends no event
         // when a stopped container leaves or joins a network.
@@ -192,38 +150,8 @@ impl NetworkMove<'_> {
         let has_copy = || member.view().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
-        for (id, container) in detached {
-            if let Err(error) = self.attach(engine, &id, container).await {
-                self.warnings.push(loss(self.name, &error.to_string()));
-            }
-        }
-
+        self.warnings.extend(reconnection.attach().await?);
         self.new.daemon.engine.unannounced.notify_one();
-        Ok(fs::remove_file(file)?)
-    }
-
-    /// Connects a container, unless an interrupted move has done so.
-    async fn attach(
-        &mut self,
-        engine: &Engine,
-        id: &str,
-        Detached { name, settings }: Detached,
-    ) -> Result<(), EngineError> {
-        let network = self.name;
-        let Some(found) = engine.inspect(id).await? else { return Ok(()) };
-
-        let present = found.network_settings.networks.get(network).and_then(Option::as_ref);
-        if present.is_none_or(|endpoint| endpoint.endpoint_id.is_empty()) {
-            engine.attach(&name, network, settings).await?;
-        }
-
-        if found.state.running {
-            self.warnings.push(format!(
-                "container {name} has another address and interface on network {network}; if its program depends on the \
-                 old ones, run {}",
-                ShellCommand::new("docker restart").arg(&name)
-            ));
-        }
         Ok(())
     }
 }

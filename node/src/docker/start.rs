@@ -125,7 +125,8 @@ impl Starting<'_> {
         let Self { daemon, member, network } = *self;
         let is_due = || {
             let replica = member.replica();
-            replica.has_level(BLOCKS) && replica.is_small() && replica.report_count(network, member.node()) == 0
+            let gets_block = replica.has_level(BLOCKS) && replica.is_small() && replica.networks.contains_key(&network);
+            gets_block && replica.report_count(network, member.node()) == 0
         };
 
         if connected_socket(daemon).is_some() && !daemon.engine.quorum.is_lost() {

@@ -1,5 +1,6 @@
 //! Loop that keeps an engine in sync with the cluster, and reports the engine's containers and networks to the cluster.
 
+mod moves;
 mod networks;
 mod orphans;
 mod recreation;
@@ -16,11 +17,12 @@ use pontoon_rules::dataplane::egress::DOCKER_GATEWAY;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkPlan};
-use pontoon_rules::engine::{EnginePlan, EngineStep, gateway_subnet};
+use pontoon_rules::engine::{EngineStep, gateway_subnet, named_networks};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
+use pontoon_store::model::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
@@ -196,6 +198,7 @@ impl Passes<'_> {
         let sync = self.sync;
         let mut bridge_attempts = Some(Backoff::new(RETRY_DELAY, SCAN_INTERVAL));
         let mut applied = sync.member.changes();
+        moves::resume(sync, self.engine).await;
 
         loop {
             applied.borrow_and_update();
@@ -250,14 +253,26 @@ impl Passes<'_> {
     async fn settle(&mut self) -> Result<Vec<String>, SyncError> {
         let mut problems = Vec::new();
 
+        // A row must learn that the log has its network. After a later removal, the host would otherwise declare it again.
+        let table = self.sync.member.table();
+        if table.network_rows().has_new_networks() {
+            table.record_network(NetworkEvent::Viewed).await;
+        }
+
         for _ in 0..MAX_ROUNDS {
-            let (planned, last_full_scan) = self.plan();
+            let (NetworkPlan { due: planned, draft, .. }, last_full_scan) = self.plan();
+            let mut undeclared = None;
+            if let Some(draft) = draft {
+                // A draft changes the view, and so the plan.
+                let Err(error) = networks::declare(self.sync, self.engine, draft).await else { continue };
+                undeclared = Some(format!("cannot create a network without a majority: {error}"));
+            }
             self.failed_steps.keep(Instant::now(), |step| planned.steps.contains(step));
 
             let failed = self.orphans.remove(self.sync, &planned.orphans, last_full_scan).await;
             // Only the problems of the last round remain.
             problems = planned.problems;
-            problems.extend(failed);
+            problems.extend(failed.into_iter().chain(undeclared));
 
             let changed = planned.steps.iter().map(changed_by).fold(ScanScope::default(), ScanScope::and);
             let has_executed = self.execute_all(planned.steps, &mut problems).await;
@@ -272,7 +287,7 @@ impl Passes<'_> {
     }
 
     /// Returns the plan for the latest scan, and the start of the latest full scan.
-    fn plan(&mut self) -> (EnginePlan, Instant) {
+    fn plan(&mut self) -> (NetworkPlan, Instant) {
         let Scan { observed, last_full, .. } = self.scans.borrow_and_update().clone();
         let member = &self.sync.member;
         let has_majority = member.store().live_leader().is_some() && !self.sync.facts.quorum.is_lost();
@@ -283,7 +298,7 @@ impl Passes<'_> {
         });
 
         self.withheld_until = planned.delay.map(|delay| Instant::now() + delay);
-        (planned.due, last_full)
+        (planned, last_full)
     }
 
     /// Executes the steps that have not failed a moment ago. Returns whether there were any.
@@ -321,9 +336,9 @@ fn changed_by(step: &EngineStep) -> ScanScope {
     }
 }
 
-/// Returns the newest network that has its name.
-fn newest_network(member: &Member) -> Option<NetworkId> {
-    member.replica().networks.values().rev().find(|network| !network.provisional).map(|network| network.id)
+/// Returns the creation time and the id of the newest network that has its name.
+fn newest_network(member: &Member) -> Option<(Timestamp, NetworkId)> {
+    named_networks(&member.replica()).map(|network| (network.created, network.id)).max()
 }
 
 /// Creates `docker_gwbridge`, or returns the problem. `attempts` becomes `None` after the first success: an

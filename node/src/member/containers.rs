@@ -46,6 +46,8 @@ use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, T
 use pontoon_rules::engine::networks::NetworkTable;
 use pontoon_store::Store;
 use pontoon_store::model::command::Command;
+use pontoon_store::model::declaration::DraftNetwork;
+use pontoon_store::model::host_link::ReportPorts;
 use pontoon_store::model::id::{ClusterId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::{Endpoint, EngineNetwork, NodeState};
@@ -273,7 +275,7 @@ impl<'a> HostTable<'a> {
 
     /// Records the engine's copy of a network. The copy of a network without its final name is known to the log only.
     pub(crate) async fn record_copy(self, copy: EngineNetwork) -> Result<(), DaemonError> {
-        let is_named = self.member.replica().networks.get(&copy.network).is_some_and(|network| !network.provisional);
+        let is_named = self.member.view().networks.get(&copy.network).is_some_and(|network| !network.provisional);
 
         if is_named {
             self.record(copy.network, Event::Copied(copy, BTreeSet::new())).await?;
@@ -281,6 +283,22 @@ impl<'a> HostTable<'a> {
             self.member.propose(Command::ReportEngineNetwork(copy), None).await?;
         }
         Ok(())
+    }
+
+    /// Adds a network that the engine has created without a majority.
+    pub(crate) async fn declare_network(self, draft: DraftNetwork) -> Result<(), DaemonError> {
+        self.change(|table, context| table.declare_network(context, draft)).await??;
+        Ok(())
+    }
+
+    /// Records the ports that this host serves on a network for which it [declares](Self::declares).
+    pub(crate) async fn declare_link(self, ports: ReportPorts) -> Result<(), DaemonError> {
+        Ok(self.change(|table, context| table.declare_link(context, ports)).await??)
+    }
+
+    /// Returns whether this host creates the services and ports on a network itself, because the log takes no report.
+    pub(crate) fn declares(self, network: NetworkId) -> bool {
+        self.current().holdings.get(&network).is_some_and(|holding| holding.declares(&self.member.replica()))
     }
 
     /// Records that the engine no longer has a network.
@@ -301,10 +319,14 @@ impl<'a> HostTable<'a> {
     /// Waits until the log has an endpoint's row, so that a user's next command on another host finds the change. Returns
     /// at once while the log takes no reports.
     pub(crate) async fn wait_reported(self, endpoint: &Endpoint) {
-        let is_shared = || self.current().holdings.get(&endpoint.network).is_some_and(|own| own.stock.is_shared);
-        let is_over = |_: &LogIndex| is_shared() || self.is_reported(endpoint);
+        let is_over = |_: &LogIndex| self.is_shared(endpoint.network) || self.is_reported(endpoint);
 
         let _ = timeout(REPORT_TIMEOUT, self.member.changes().wait_for(is_over)).await;
+    }
+
+    /// Returns whether the other hosts get the rows of a network directly.
+    fn is_shared(self, network: NetworkId) -> bool {
+        self.current().holdings.get(&network).is_some_and(|own| own.stock.is_shared)
     }
 
     /// Returns whether the log has the latest change of an endpoint's row.

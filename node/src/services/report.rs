@@ -35,12 +35,16 @@ impl Periodic for ServiceWriter {
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         let Some(held) = self.rounds.borrow_and_update().clone() else { return Ok(PERIOD) };
 
-        // Without a leader, these writes would only wait for their deadline.
-        let is_rejoining = self.member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed);
-        if self.member.store().live_leader().is_some() && !is_rejoining {
-            self.declarer.run(&self.member).await?;
-            self.report_links(&held).await?;
+        if self.member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed) {
+            return Ok(PERIOD);
         }
+
+        // Without a leader, a write would only wait for its deadline.
+        let has_leader = self.member.store().live_leader().is_some();
+        if has_leader {
+            self.declarer.run(&self.member).await?;
+        }
+        self.report_links(&held, has_leader).await?;
         Ok(PERIOD)
     }
 
@@ -56,12 +60,17 @@ impl ServiceWriter {
     }
 
     /// Writes the ports of this host for each network. `held` is the result of the latest round.
-    async fn report_links(&self, held: &BTreeMap<Port, bool>) -> Result<(), DaemonError> {
+    async fn report_links(&self, held: &BTreeMap<Port, bool>, has_leader: bool) -> Result<(), DaemonError> {
         let member = &self.member;
-        let mut wanted = wanted_ports(&member.replica(), member.node());
+        let mut wanted = wanted_ports(&member.view(), member.node());
         // A link without wanted ports must lose its former ports.
-        for link in member.replica().links_on(member.node()) {
+        for link in member.view().links_on(member.node()) {
             wanted.entry(link.network).or_default();
+        }
+
+        wanted.retain(|network, _| has_leader || member.table().declares(*network));
+        if wanted.is_empty() && !has_leader {
+            return Ok(());
         }
 
         let mut notes = Vec::new();
@@ -99,8 +108,8 @@ impl ServiceWriter {
         let node = member.node();
         let _linking = member.local_endpoints.services.linking.lock().await;
 
-        let Some(known) = member.replica().networks.get(&network).cloned() else { return Ok(()) };
-        let old = member.replica().host_links.get(&(network, node)).cloned();
+        let Some(known) = member.view().networks.get(&network).cloned() else { return Ok(()) };
+        let old = member.view().host_links.get(&(network, node)).cloned();
         if old.is_none() {
             // The first pass reads the routes.
             member.reconciler.pass_for([]).await?;
@@ -111,9 +120,15 @@ impl ServiceWriter {
             Some(old) => old.open == open && old.taken == taken,
             None => open.is_empty() && taken.is_empty(),
         };
+        let ports = ReportPorts { network, node, ifname: self.names.host_link(known.vni), open, taken };
+
+        // An unused link ends when the log is back.
+        if member.table().declares(network) {
+            return if is_reported { Ok(()) } else { member.table().declare_link(ports).await };
+        }
+
         if !is_reported {
-            let ifname = self.names.host_link(known.vni);
-            member.propose(Command::ReportPorts(ReportPorts { network, node, ifname, open, taken }), None).await?;
+            member.propose(Command::ReportPorts(ports), None).await?;
         }
 
         end_unused_link(member, network).await

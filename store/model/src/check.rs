@@ -196,12 +196,12 @@ impl State {
 
     fn check_services(&self, found: &mut Violations) {
         found.unique("service name", self.services.values().map(|service| (service.network, &service.name)));
-        found.unique("service address", self.services.values().flat_map(|service| &service.addresses));
+        found.unique("service address", self.services.values().flat_map(|service| service.all_addresses()));
         found.unique("published port", self.published().map(|(_, published)| published.port));
         found.unique("number of a host link", self.host_links.values().map(|link| link.number));
         for service in self.services.values() {
             let lease = |address| self.leases.get(&(service.network, address)).map(|lease| lease.state);
-            let reserved = service.addresses.iter().all(|address| lease(*address) == Some(LeaseState::Reserved));
+            let reserved = service.all_addresses().all(|address| lease(*address) == Some(LeaseState::Reserved));
             found.unless(reserved, || format!("service {} lacks a lease", service.name));
         }
         for (_, id) in self.workloads.keys() {

@@ -119,6 +119,7 @@ pub fn network(id: u64, vni: Vni, subnets: &[IpNet]) -> Network {
         created: Timestamp(0),
         engine: None,
         provisional: false,
+        draft: false,
         written: None,
         encrypted: false,
         switch: None,

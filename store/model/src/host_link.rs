@@ -51,6 +51,13 @@ pub struct Exposure {
 message!(HostLink = v1::HostLink, "host_link" { network, node, endpoint, number, exposure, open, taken });
 message!(Exposure = v1::Exposure, "exposure" { allow_in, route_for });
 
+impl HostLink {
+    /// Returns the name of a link's endpoint. The node's plain name must keep its meaning in the containers' DNS.
+    pub fn endpoint_name(node: &str) -> String {
+        format!("{node}.pontoon")
+    }
+}
+
 impl Kind for HostLink {
     type Key = (NetworkId, NodeId);
 
@@ -68,6 +75,12 @@ impl Kind for HostLink {
 }
 
 impl State {
+    /// Returns the first of these numbers that no link has.
+    pub(crate) fn free_link_number(&self, mut numbers: impl Iterator<Item = u16>) -> Option<u16> {
+        let used: BTreeSet<u16> = self.host_links.values().map(|link| link.number).collect();
+        numbers.find(|number| !used.contains(number))
+    }
+
     /// Returns the links of a network, sorted by node.
     pub fn links_of(&self, network: NetworkId) -> impl Iterator<Item = &HostLink> {
         self.host_links.range((network, NodeId(0))..=(network, NodeId(u64::MAX))).map(|(_, link)| link)
@@ -175,13 +188,11 @@ impl Changing<'_> {
             return Ok(link.clone());
         }
 
-        let used: BTreeSet<u16> = self.state.host_links.values().map(|link| link.number).collect();
-        let number = (1..=u16::MAX).find(|number| !used.contains(number)).ok_or_else(|| {
+        let number = self.state.free_link_number(1..=u16::MAX).ok_or_else(|| {
             Rejection::new(Reason::TooLarge, "the cluster has 65535 host links", "publish ports on fewer nodes")
         })?;
 
-        // The node's plain name must keep its meaning in the containers' DNS.
-        let name = format!("{}.pontoon", self.working_node(node)?.name);
+        let name = HostLink::endpoint_name(&self.working_node(node)?.name);
         let requester = Requester { node, name: &name, engine: false };
         let wanted = CreateEndpoint {
             network,

@@ -49,7 +49,7 @@ index_id! {
     RaftId
 }
 index_id! {
-    /// Id of a network: the log index of the creation.
+    /// Id of a network: the log index of the creation, or a number that a node has drawn.
     NetworkId
 }
 index_id! {
@@ -74,7 +74,7 @@ index_id! {
 }
 
 index_id! {
-    /// Id of a service: the log index of the creation.
+    /// Id of a service: the log index of the creation, or a number that a node has drawn.
     ServiceId
 }
 index_id! {
@@ -88,6 +88,25 @@ index_id! {
 index_id! {
     /// Epoch of an endpoint or a lease: the log index at which the current use began. A later use has a greater epoch.
     Epoch
+}
+
+impl NetworkId {
+    /// Returns the id for a random number, from the range of [`EndpointId::DRAWN`].
+    pub fn drawn(random: u64) -> Self {
+        Self(EndpointId::drawn(random).0)
+    }
+}
+
+impl ServiceId {
+    /// Returns the id for a random number, from the range of [`EndpointId::DRAWN`].
+    pub fn drawn(random: u64) -> Self {
+        Self(EndpointId::drawn(random).0)
+    }
+
+    /// Returns whether the id is no log index.
+    pub fn is_drawn(self) -> bool {
+        EndpointId::DRAWN.contains(&self.0)
+    }
 }
 
 /// Raft id of the node that founds a cluster. Every later Raft id is the log index of the entry that assigns the id,

@@ -113,3 +113,6 @@ pub const WARNING_CODES: u32 = 19;
 
 /// Lowest feature level at which a row stores its owner, and at which the endpoints of `pontoon attach` are rows.
 pub const OWNERS: u32 = 19;
+
+/// Lowest feature level at which a host creates networks, services and host links without a majority.
+pub const DECLARATIONS: u32 = 19;

@@ -266,7 +266,7 @@ pub struct Subnet {
 /// A layer-2 network that spans the nodes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Network {
-    /// Log index of the creation.
+    /// Id.
     pub id: NetworkId,
     /// Unique name.
     pub name: String,
@@ -302,6 +302,8 @@ pub struct Network {
     pub multicast: bool,
     /// Prefixes of the labels that the discovery socket shows, sorted and in lower case. Empty: no discovery.
     pub discover: Vec<String>,
+    /// True in the view of a host that has created the network, until the log has the network.
+    pub draft: bool,
 }
 
 /// A subnet that is reserved for a network that a node's engine is about to create.

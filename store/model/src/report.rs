@@ -14,9 +14,10 @@ use crate::audit::{self, Origin};
 use crate::block::Block;
 use crate::codec::field::message;
 use crate::command::{Action, Outcome, highest};
+use crate::declaration::Declaration;
 use crate::discovery::Listing;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::{BLOCKS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, OWNERS, TAKEOVERS};
+use crate::level::{BLOCKS, DECLARATIONS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, OWNERS, TAKEOVERS};
 use crate::object::{Endpoint, EngineNetwork, Lease, LeaseState};
 use crate::owner::Owner;
 use crate::rejection::Rejection;
@@ -104,10 +105,12 @@ pub struct ReportContainers {
     pub takeovers: Vec<Takeover>,
     /// Author of the removals, for the audit log. `None`: the node's engine.
     pub origin: Option<Origin>,
+    /// Objects that the node has created without the log. The log takes them only without other changes.
+    pub declaration: Option<Box<Declaration>>,
 }
 
 message!(ReportContainers = v1::ReportContainers, "report_containers" {
-    network, node, base, rows, removed, copy, returned, host_listing, takeovers, origin
+    network, node, base, rows, removed, copy, returned, host_listing, takeovers, origin, declaration
 });
 
 impl ReportContainers {
@@ -124,6 +127,7 @@ impl ReportContainers {
             host_listing: None,
             takeovers: Vec::new(),
             origin: None,
+            declaration: None,
         }
     }
 
@@ -133,7 +137,7 @@ impl ReportContainers {
     }
 
     fn has_only_takeovers(&self) -> bool {
-        !self.changes_containers() && self.copy.is_none() && self.returned.is_empty()
+        !self.changes_containers() && self.copy.is_none() && self.returned.is_empty() && self.declaration.is_none()
     }
 
     /// Returns whether the report changes a row, or the listing of the host.
@@ -151,6 +155,17 @@ impl ReportContainers {
             bytes += v1::ContainerRow::from(row).encoded_len();
             is_first || bytes <= PART_BYTES
         });
+    }
+
+    /// Applies a report that has only a declaration.
+    fn apply_declaration(&self, change: &mut Changing<'_>, declaration: &Declaration) -> Result<Outcome, Rejection> {
+        change.check_declaration(self, declaration)?;
+        change.declare(self.network, self.node, declaration)?;
+
+        let mut block = change.state.block(self.network, self.node);
+        block.reports += 1;
+        change.put(block);
+        Ok(Outcome::Done)
     }
 
     /// Describes the stops and the removals for the audit log. `state` is the state before the report.
@@ -172,6 +187,7 @@ impl Action for ReportContainers {
             (self.host_listing.is_some(), HOST_LISTINGS),
             (!self.takeovers.is_empty(), TAKEOVERS),
             (self.origin.is_some(), OWNERS),
+            (self.declaration.is_some(), DECLARATIONS),
         ]);
         self.rows.iter().map(Row::feature_level).fold(level, u32::max)
     }
@@ -186,6 +202,10 @@ impl Action for ReportContainers {
         if known.is_some_and(|block| block.removed.is_some()) && self.is_empty() && self.base == 0 {
             change.delete(ObjectKey::Block(self.network, self.node));
             return Ok(Outcome::Done);
+        }
+
+        if let Some(declaration) = &self.declaration {
+            return self.apply_declaration(change, declaration);
         }
 
         let network = change.network(self.network)?.clone();

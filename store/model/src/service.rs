@@ -27,12 +27,12 @@ use crate::state::{ObjectKey, State};
 use crate::time::Timestamp;
 
 /// Maximum number of services on a network. Each container of the network has all services in its kernel.
-const MAX_SERVICES: usize = 1_000;
+pub(crate) const MAX_SERVICES: usize = 1_000;
 
 /// One stable address for the containers that a selector finds on a network.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct VirtualService {
-    /// Log index of the creation.
+    /// Id.
     pub id: ServiceId,
     /// Network.
     pub network: NetworkId,
@@ -52,13 +52,25 @@ pub struct VirtualService {
     pub drained: Vec<String>,
     /// Creation time.
     pub created: Timestamp,
+    /// Addresses that other hosts have given to the service without a majority. They also lead to the backends.
+    pub former_addresses: Vec<IpAddr>,
 }
 
 message!(VirtualService = v1::VirtualService, "service" {
-    id, network, name, selector, addresses, sticky, declared, published, drained, created: created_ms
+    id, network, name, selector, addresses, sticky, declared, published, drained, created: created_ms, former_addresses
 });
 
 impl VirtualService {
+    /// Returns the addresses, and then the former addresses.
+    pub fn all_addresses(&self) -> impl Iterator<Item = &IpAddr> {
+        self.addresses.iter().chain(&self.former_addresses)
+    }
+
+    /// Returns the name in the leases of a service.
+    pub(crate) fn holder(name: &str) -> String {
+        format!("service {name}")
+    }
+
     /// Returns whether the service and all its ports come from labels.
     pub fn is_only_declared(&self) -> bool {
         self.declared && self.published.iter().all(|port| port.declared)
@@ -148,7 +160,7 @@ impl Action for CreateService {
         self.check(&change.state, network, old.as_ref())?;
 
         let name = self.name.to_ascii_lowercase();
-        let holder = format!("service {name}");
+        let holder = VirtualService::holder(&name);
         let old_addresses = old.as_ref().map(|old| old.addresses.clone()).unwrap_or_default();
         let requester = Requester::service(&holder);
         let addresses = change.choose_high_addresses(requester, &self.addresses, network, &old_addresses)?;
@@ -171,6 +183,7 @@ impl Action for CreateService {
             published: Vec::new(),
             drained: Vec::new(),
             created: change.now,
+            former_addresses: Vec::new(),
         };
         // A user's command takes over the service that a label has declared.
         if let Some(old) = old {
@@ -178,6 +191,8 @@ impl Action for CreateService {
             service.created = old.created;
             service.published = old.published;
             service.drained = old.drained;
+            service.former_addresses = old.former_addresses;
+            service.former_addresses.retain(|former| !service.addresses.contains(former));
         }
         Ok(change.put_service(service))
     }
@@ -235,7 +250,7 @@ impl Action for RemoveService {
         let service = change.service(self.network, self.service)?;
 
         if !self.declared || service.is_only_declared() {
-            for &address in &service.addresses {
+            for &address in service.all_addresses() {
                 change.cool(self.network, address);
             }
             change.delete(ObjectKey::VirtualService(self.network, self.service));

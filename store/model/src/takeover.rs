@@ -124,9 +124,7 @@ impl State {
             return Cow::Borrowed(self);
         }
 
-        let mut state = Self::default();
-        state.copy_from(self, self.objects());
-
+        let mut state = self.without_audit();
         let mut change = Changing::of(&mut state, self.applied_index);
         for takeover in takeovers {
             change.take_over(takeover);

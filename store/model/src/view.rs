@@ -1,8 +1,9 @@
-//! A view: a copy of a replica with reports that the log has not taken yet. No command runs on a view.
+//! A view: a copy of a replica with reports that the log has not taken yet.
 
 use std::collections::BTreeSet;
 
 use crate::apply::Changing;
+use crate::command::Command;
 use crate::report::ReportContainers;
 use crate::state::{ObjectKey, State};
 
@@ -16,12 +17,35 @@ impl State {
         self.observe(replica.applied_index, replica.clock, objects, keys);
     }
 
+    /// Returns a copy for a view.
+    pub fn without_audit(&self) -> Self {
+        let mut copy = Self::default();
+        copy.copy_from(self, self.objects());
+        copy
+    }
+
+    /// Applies a command that the leader has yet to propose. Returns the keys of the changed objects.
+    pub fn anticipate(&mut self, command: &Command) -> BTreeSet<ObjectKey> {
+        let mut change = Changing::of(self, self.applied_index);
+
+        // A refused command changes nothing.
+        let _ = command.with_action(|action| action.apply(&mut change));
+        change.changes
+    }
+
     /// Applies a report without the checks of the log: the replica can be older than the node's block. Returns the keys
     /// of the changed objects.
     pub fn lay_over(&mut self, report: &ReportContainers) -> BTreeSet<ObjectKey> {
         let mut change = Changing::of(self, self.applied_index);
         for takeover in &report.takeovers {
             change.take_over(takeover);
+        }
+
+        if let Some(declaration) = &report.declaration {
+            change.lay_declaration_over(report.network, report.node, declaration);
+            if !change.state.networks.contains_key(&report.network) {
+                return change.changes;
+            }
         }
 
         // A node sends its rows until it hears of a takeover, and a receiver keeps them even longer.

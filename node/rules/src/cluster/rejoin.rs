@@ -16,14 +16,18 @@ use pontoon_proto::ShellCommand;
 /// The reason why the containers stay out. They must not lose a protection in silence.
 pub fn successor<'a>(old: &Network, state: &'a State) -> Result<&'a Network, &'static str> {
     let new = state.network_named(&old.name).ok_or("the cluster has no such network")?;
+    check_protection(old, new).map(|()| new)
+}
 
+/// Checks that containers keep their policy and their isolation in a move between two networks.
+pub(crate) fn check_protection(old: &Network, new: &Network) -> Result<(), &'static str> {
     if old.policy() == PolicyMode::Enforce && new.policy() != PolicyMode::Enforce {
         return Err("the cluster's network does not enforce its policy");
     }
     if old.internal && !new.internal {
         return Err("the cluster's network is not internal");
     }
-    Ok(new)
+    Ok(())
 }
 
 /// Returns warnings about the things that node `me` of the old state cannot take along.

@@ -14,6 +14,7 @@
 //! - `request`: the address for a starting container
 //! - `rows`: the life of a container
 //! - `attached`: the rows of `pontoon attach`
+//! - `drafts`: networks, services and host links that the log lacks
 //! - `former`: addresses that go on leading to their container
 //! - `past`: addresses on removed networks
 //! - `follow`: changes from the log
@@ -22,6 +23,7 @@
 //! - `takeovers`: addresses that move from a dead host, before the log knows it
 
 mod attached;
+mod drafts;
 mod follow;
 mod former;
 mod ipv6;
@@ -40,6 +42,7 @@ use std::sync::Arc;
 
 use pontoon_model::admin::Origin;
 use pontoon_model::command::PlaceEndpoint;
+use pontoon_model::declaration::Declaration;
 use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EngineNetwork, Network};
@@ -83,6 +86,8 @@ pub struct Holding {
     detached_by: BTreeMap<EndpointId, Origin>,
     /// Takeovers that the log may lack, by any node.
     takeovers: Vec<Takeover>,
+    /// Objects of this node that the log may lack.
+    declaration: Arc<Declaration>,
 }
 
 /// Everything outside the table that a decision depends on.
@@ -170,6 +175,12 @@ impl Table {
                 context.replica.check_usable(network, context.me)?;
                 self.check_new(network, &start.engine_id)?;
             }
+            Event::Copied(copy, _) => {
+                context.replica.check_copy(copy)?;
+                if self.withdraw_draft(copy) == Some(network) {
+                    return Ok(Answer::Done);
+                }
+            }
             _ => {}
         }
 
@@ -192,6 +203,7 @@ impl Table {
         let mut holding = Holding::clone(stored);
         let mut step = Step { holding: &mut holding, network, context };
         let answer = change(&mut step)?;
+        step.declare_services();
         step.update_former_addresses();
 
         *stored = Arc::new(holding);
@@ -263,7 +275,7 @@ impl Step<'_> {
             Event::Listed(listings) => self.list(listings)?,
             Event::Stopped(engine_id) => self.stop(&engine_id),
             Event::Removed(endpoint) => self.remove_stopped(endpoint),
-            Event::Copied(copy, handles) => self.set_copy(copy, handles)?,
+            Event::Copied(copy, handles) => self.set_copy(copy, handles),
             Event::Unwanted(is_unwanted) => self.holding.stock.is_unwanted = is_unwanted,
             Event::Returning => self.return_addresses(),
             Event::Shared => self.holding.stock.is_shared = true,

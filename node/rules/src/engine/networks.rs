@@ -3,9 +3,9 @@
 //! call for.
 //!
 //! ```text
-//!          Offered           Created         the view has the copy
+//!    Offered, Requested      Created         the log has the network
 //! (none) ─────────► pooled ──────────► new ───────────────────────► settled ◄── Listed ── (none)
-//!                                     │ ▲ │ Matched, Refused           │
+//!                                     │ ▲ │ Unanswered, Matched, Refused
 //!                                     │ └─┘                            │ Removing
 //!                                     └────────────► removed ◄─────────┘
 //! ```
@@ -13,8 +13,10 @@
 //! - `row`: a row, and the timers
 //! - `request`: a user's settings for a new network
 //! - `pools`: the meaning of a pool
+//! - `local`: pools and new networks without a majority
 //! - `plan`: the steps of the sync loop, with the facts of the rows
 
+mod local;
 mod plan;
 mod pools;
 mod request;
@@ -29,6 +31,7 @@ use pontoon_model::object::Network;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
+pub use self::local::{PoolRequest, can_move, is_handle};
 pub use self::plan::NetworkPlan;
 pub use self::pools::{PoolMeaning, listed_subnets};
 pub use self::request::NetworkRequest;
@@ -65,6 +68,8 @@ pub struct NetworkContext<'a> {
 pub enum NetworkEvent {
     /// The engine has got a pool.
     Offered(IpNet, PoolSource),
+    /// The engine needs a pool, and the log does not answer.
+    Requested(PoolRequest),
     /// The engine no longer needs a pool.
     Released(IpNet),
     /// The daemon asks the engine for a copy of this network.
@@ -73,6 +78,8 @@ pub enum NetworkEvent {
     CopyAnswered(Option<String>),
     /// The engine creates a network with these pools.
     Created(String, Vec<IpNet>, NewNetwork),
+    /// The log has stopped answering during the creation.
+    Unanswered(String),
     /// The driver has refused the creation.
     Failed(String),
     /// A new network has the name of this network of the cluster, and is to become its copy.
@@ -87,6 +94,8 @@ pub enum NetworkEvent {
     RemovalAnswered(String),
     /// The engine has these networks.
     Listed(Vec<SeenNetwork>),
+    /// The view has changed.
+    Viewed,
 }
 
 /// Result of an event.
@@ -96,6 +105,8 @@ pub enum NetworkAnswer {
     Done,
     /// No network has had the released pool, so its claim in the log can end.
     Unclaimed,
+    /// The engine gets this pool.
+    Pool(IpNet),
 }
 
 impl NetworkTable {
@@ -106,10 +117,12 @@ impl NetworkTable {
 
         match event {
             NetworkEvent::Offered(pool, source) => self.offer(pool, source, now),
+            NetworkEvent::Requested(request) => return self.offer_local(context, &request),
             NetworkEvent::Released(pool) => return self.release(pool),
             NetworkEvent::CopyRequested(network) => self.requested_copy = Some(network.into()),
             NetworkEvent::CopyAnswered(copy) => self.end_copy_request(copy.as_deref()),
             NetworkEvent::Created(id, pools, new) => self.create(id, &pools, new),
+            NetworkEvent::Unanswered(id) => self.change_new(&id, |new| new.is_local = true),
             NetworkEvent::Failed(id) => self.rows.retain(|key, row| *key != id || row.new_network().is_none()),
             NetworkEvent::Matched(id, network) => self.change_new(&id, |new| new.namesake = Some(network.0)),
             NetworkEvent::Refused(id, refusal) => self.change_new(&id, |new| new.refusal = Some(refusal)),
@@ -120,6 +133,7 @@ impl NetworkTable {
                 self.list(&networks, now);
                 self.refuse_misnamed(context.view, &networks);
             }
+            NetworkEvent::Viewed => {}
         }
         NetworkAnswer::Done
     }
@@ -133,7 +147,8 @@ impl NetworkTable {
         let mut changed = Vec::new();
         for (id, row) in &self.rows {
             match &row.phase {
-                RowPhase::New(_) if context.named_network(id).is_some() => {
+                // A draft can still meet a namesake, and then needs the user's settings.
+                RowPhase::New(_) if context.named_network(id).is_some_and(|network| !network.draft) => {
                     changed.push((id.clone(), RowPhase::Settled))
                 }
                 RowPhase::Removed { since, is_answered, vacancy: Some(vacancy) } if is_filled(vacancy) => {
@@ -312,6 +327,11 @@ impl NetworkTable {
     /// Returns a network that the cluster has not accepted yet.
     pub fn new_network(&self, id: &str) -> Option<&NewNetwork> {
         self.rows.get(id)?.new_network()
+    }
+
+    /// Returns whether a row waits for the cluster.
+    pub fn has_new_networks(&self) -> bool {
+        self.rows.values().any(|row| row.new_network().is_some())
     }
 
     /// Returns whether the sync loop has yet to tell which network of the cluster a network of the engine is.

@@ -216,7 +216,7 @@ impl<'a> Directory<'a> {
     /// Returns the service at an address.
     pub fn service_at(&self, address: IpAddr) -> Option<&'a VirtualService> {
         let mut services = self.networks.iter().flat_map(|network| self.state.services_of(network.id));
-        services.find(|service| service.addresses.contains(&address))
+        services.find(|service| service.all_addresses().any(|own| *own == address))
     }
 
     /// Looks a name up among the services of one network. `None`: no service answers for the name.

@@ -34,6 +34,7 @@ pub(super) fn add_service<'a>(state: &'a mut State, id: u16, backends: &[u64]) -
         declared: false,
     };
     let service = VirtualService {
+        former_addresses: Vec::new(),
         id: ServiceId(id.into()),
         network: NET,
         name: format!("s{id}"),

@@ -163,5 +163,5 @@ async fn is_mute(daemon: &Daemon) -> bool {
 
 /// Returns whether a network of the cluster has a subnet.
 fn has_network(daemon: &Daemon, subnet: IpNet) -> bool {
-    daemon.try_member().is_some_and(|member| member.replica().network_with_subnet(subnet).is_some())
+    daemon.try_member().is_some_and(|member| member.view().network_with_subnet(subnet).is_some())
 }

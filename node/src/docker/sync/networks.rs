@@ -6,6 +6,7 @@ use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork};
 use pontoon_rules::engine::{Removal, is_left_over, is_named_by_container, is_of_older_compose, is_unused};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
+use pontoon_store::model::declaration::DraftNetwork;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
 use pontoon_store::model::rejection::Reason;
@@ -14,8 +15,8 @@ use tracing::{info, warn};
 use super::{SyncError, recreation};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::{Engine, request};
-use crate::docker::network::report_made;
-use crate::error::DaemonError;
+use crate::docker::network::{go_on_alone, report_made};
+use crate::error::{DaemonError, ErrorKind};
 use crate::member::containers::removal;
 
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
@@ -67,10 +68,10 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
 
     info!(name, "removing a network with our driver from the engine, because the cluster does not have the network");
     // The row forgets this when the engine announces the removal.
-    let has_handles = sync.member.table().network_rows().new_network(id).is_some_and(NewNetwork::has_handles);
+    let is_local = sync.member.table().network_rows().new_network(id).is_some_and(NewNetwork::is_local);
     engine.remove(id, name).await?;
 
-    if has_handles {
+    if is_local {
         warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
     }
     Ok(())
@@ -126,14 +127,39 @@ pub(super) async fn name(
                 return recreation::join_namesake(sync, engine, provisional, new).await;
             }
             Err(error) if is_lost(&error) => format!("{}; {}", error.message, error.hint),
+            Err(error) if error.is_unwritten() => {
+                go_on_alone(&sync.daemon, &sync.member, &new.id).await;
+                return Err(error.into());
+            }
             Err(error) => return Err(error.into()),
             Ok(_) => return Ok(()),
         }
     };
 
-    warn!(name = new.name, why, "removing a network from the engine, because the cluster cannot accept the network");
-    engine.remove(&new.id, &new.name).await?;
-    warn_removed(sync, &new.name, &why);
+    discard(sync, engine, &new.id, &new.name, &why).await
+}
+
+/// Gives the table a network that the engine has created without a majority.
+pub(super) async fn declare(sync: &EngineSync, engine: &Engine, draft: DraftNetwork) -> Result<(), SyncError> {
+    let name = draft.request.name.clone();
+    let id = draft.request.engine.as_ref().map(|network| network.id.clone()).unwrap_or_default();
+    info!(name, "this host creates a network without a majority");
+
+    match sync.member.table().declare_network(draft).await {
+        Err(DaemonError { kind: ErrorKind::Refused(_), message, hint, .. }) => {
+            // The row must not block the next draft if the engine keeps the network.
+            sync.member.table().record_network(NetworkEvent::Failed(id.clone())).await;
+            discard(sync, engine, &id, &name, &format!("{message}; {hint}")).await
+        }
+        declared => Ok(declared?),
+    }
+}
+
+/// Removes a new network that the cluster can never accept from the engine.
+async fn discard(sync: &EngineSync, engine: &Engine, id: &str, name: &str, why: &str) -> Result<(), SyncError> {
+    warn!(name, why, "removing a network from the engine, because the cluster cannot accept the network");
+    engine.remove(id, name).await?;
+    warn_removed(sync, name, why);
     Ok(())
 }
 

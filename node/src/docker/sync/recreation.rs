@@ -5,7 +5,7 @@
 
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
-use pontoon_rules::engine::networks::{NetworkEvent, NetworkRefusal, NetworkRequest};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkRefusal, NetworkRequest, can_move};
 use pontoon_rules::engine::{Creation, Removal, gone};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
@@ -57,14 +57,22 @@ pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &Eng
     let existing = sync.member.view().networks.get(&copy.network).cloned();
 
     // The row of an accepted network keeps its request until the next event.
-    let is_accepted = sync.member.view().network_of_engine(copy.node, &copy.id).is_some();
+    let present = sync.member.view().network_of_engine(copy.node, &copy.id).cloned();
+    let is_accepted = present.as_ref().is_some_and(|present| present.id == copy.network);
+    let draft = present.filter(|present| present.draft);
 
     if let Some(existing) = existing.filter(|_| !is_accepted)
         && let Some(new) = seen.networks.iter().find(|listed| listed.id == copy.id)
         && let Some(request) = request_of(sync, new)
-        && let Err(error) = amend(sync, &request, new, &existing).await
     {
-        return refuse(sync, new, existing.id, error).await;
+        if let Err(error) = amend(sync, &request.keeping_encryption_of(draft.as_ref()), new, &existing).await {
+            return refuse(sync, new, existing.id, error).await;
+        }
+
+        // The next pass tries again.
+        if draft.is_some_and(|draft| !can_move(&sync.member.view(), &draft, existing.id)) {
+            return Ok(());
+        }
     }
 
     Ok(sync.member.table().record_copy(copy.clone()).await?)
@@ -112,7 +120,9 @@ async fn refuse(
         return Err(error.into());
     }
 
-    let refusal = NetworkRefusal::new(&new.name, existing, &error.message, error.hint);
+    let is_draft = sync.member.view().network_of_engine(sync.member.node(), &new.id).is_some_and(|own| own.draft);
+    let describe = if is_draft { NetworkRefusal::of_draft } else { NetworkRefusal::new };
+    let refusal = describe(&new.name, existing, &error.message, error.hint);
     warn!("{}", refusal.message);
 
     sync.member.table().record_network(NetworkEvent::Refused(new.id.clone(), refusal)).await;

@@ -13,8 +13,8 @@ use pontoon_store::model::object::{Endpoint, Placement};
 use tokio::time::Instant;
 use tracing::{info, warn};
 
-use super::SyncError;
 use super::sidecars::Sidecars;
+use super::{SyncError, moves};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::docker::revive::is_displaced;
@@ -63,6 +63,7 @@ impl Suspects {
         let mut found = if has_tables { unconnected(&member.view(), member.node(), seen) } else { [].into() };
         found.retain(|_, lost| !is_displaced(member, &lost.container_id));
         self.lost.retain(|endpoint, _| found.contains_key(endpoint));
+        moves::run(sync, engine, seen, &found).await;
 
         let mut remaining = self.without_any_network(engine, scan).await;
         remaining.extend(self.sidecars.unconnected(engine, seen).await);

@@ -227,7 +227,7 @@ impl Session {
 
     /// Refreshes the drops of all networks with a policy, if they are too old.
     fn refresh_drops(&self, member: &Member, nodes: usize) -> &Cached<Vec<NetworkDrops>> {
-        let state = member.replica();
+        let state = member.view();
         let policed = state.networks.values().filter(|network| network.is_policed());
         let names: Vec<_> = policed.map(|network| network.name.clone()).collect();
 

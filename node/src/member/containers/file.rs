@@ -242,7 +242,9 @@ impl TableFile {
             let containers = holding.changes_since(before, *network, self.node);
             let stock = if holding.stock == before.stock { Vec::new() } else { serde_json::to_vec(&holding.stock)? };
 
-            if !containers.is_empty() || !stock.is_empty() || !before.takeovers().is_empty() {
+            // An empty report also ends the takeovers and the declaration.
+            let may_end = !before.takeovers().is_empty() || !before.declaration().is_empty();
+            if !containers.is_empty() || !stock.is_empty() || may_end {
                 changed.push(ChangedHolding { containers: (&containers).into(), stock });
             }
         }

@@ -126,6 +126,11 @@ async fn report(member: &Member, network: NetworkId) -> Result<(), DaemonError> 
 }
 
 async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+    // A declaration without an answer could take effect much later, when the user has removed its network.
+    if member.view().networks.get(&network).is_some_and(|found| found.draft) {
+        member.refresh().await?;
+    }
+
     member.table().record(network, Event::Replicated).await?;
     let Some(table) = member.table().get() else { return Ok(()) };
 

@@ -43,18 +43,19 @@ pub(super) fn unreported(member: &Member) -> BTreeMap<NetworkId, u64> {
     with_news.map(|report| (report.network, report.base)).collect()
 }
 
-/// Marks a network as shared if it has unreported rows, and the log has taken no report for [`SHARING_DELAY`].
+/// Marks a network as shared if it has unreported rows, and the log has no leader or has taken no report for
+/// [`SHARING_DELAY`].
 async fn mark_overdue(member: &Member, task: &Task) {
     let mut changes = member.changes();
     loop {
         let before = unreported(member);
-        if !before.is_empty() {
+        if !before.is_empty() && member.store().live_leader().is_some() {
             sleep(SHARING_DELAY).await;
         }
 
         let overdue = unreported(member).into_iter().filter(|(network, count)| before.get(network) == Some(count));
         let mut result = Ok(());
-        for (network, _) in overdue {
+        for (network, _) in overdue.filter(|(network, _)| !member.table().is_shared(*network)) {
             task.begin();
             result = result.and(member.table().record(network, Event::Shared).await.map(drop));
         }
@@ -118,7 +119,8 @@ fn all_rows(member: &Member, network: NetworkId, holding: &Holding) -> v1::Repor
 pub(crate) async fn receive(member: &Member, rows: v1::ReportContainers) -> Result<(), DaemonError> {
     let mut rows = ReportContainers::try_from(rows).map_err(|error| DaemonError::bug(error.to_string()))?;
     let ReportContainers { network, node, .. } = rows;
-    if node == member.node() {
+    let is_on_draft = rows.declaration.as_ref().is_some_and(|declaration| declaration.network.is_some());
+    if node == member.node() || is_on_draft {
         return Ok(());
     }
 

@@ -5,6 +5,7 @@ use std::mem;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use pontoon_rules::features::services::anticipate_ports;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::report::{ReportContainers, Row};
@@ -46,6 +47,8 @@ pub(super) struct ViewCache {
     was_needed: bool,
     /// Objects of the copy that do not come from the replica.
     overlaid: BTreeSet<ObjectKey>,
+    /// True if the view gets the ports of this node's labels before the log does.
+    anticipates: bool,
 }
 
 /// Inputs of a view. The cached view is current while the version stays the same.
@@ -77,13 +80,15 @@ impl Containers {
         let before = cache.version.replace(version);
         if before != Some(version) {
             let reports = tables.unreported(&replica, self.node);
+            let mut holdings = tables.local.iter().flat_map(|table| table.holdings.values());
+            cache.anticipates |= holdings.any(|holding| holding.declares(&replica));
             drop(tables);
 
             // The change log of an observer does not explain all its changes.
             if version.observes || before.is_some_and(|before| before.observes) {
                 cache.copy = None;
             }
-            cache.update(store, &replica, &reports);
+            cache.update(store, &replica, self.node, &reports);
         }
 
         match &cache.copy {
@@ -148,8 +153,8 @@ impl Tables {
 
 impl ViewCache {
     /// Brings the copy up to date with the replica, and lays the reports over the copy.
-    fn update(&mut self, store: &Store, replica: &State, reports: &[ReportContainers]) {
-        self.differs = !reports.is_empty();
+    fn update(&mut self, store: &Store, replica: &State, me: NodeId, reports: &[ReportContainers]) {
+        self.differs = !reports.is_empty() || self.anticipates;
         if !self.differs {
             return;
         }
@@ -164,14 +169,18 @@ impl ViewCache {
                 copy.copy_from(replica, changed.into_iter().chain(overlaid));
                 copy
             }
-            _ => {
-                let mut copy = State::default();
-                copy.copy_from(replica, replica.objects());
-                copy
-            }
+            _ => replica.without_audit(),
         };
 
         self.overlaid = reports.iter().flat_map(|report| copy.lay_over(report)).collect();
+
+        // A port must stay open between the report of its container and the leader's command.
+        if self.anticipates {
+            let changed = anticipate_ports(&mut copy, me);
+            self.anticipates = !changed.is_empty();
+            self.differs = self.anticipates || !reports.is_empty();
+            self.overlaid.extend(changed);
+        }
         self.copy = Some(Arc::new(copy));
     }
 }

@@ -205,7 +205,7 @@ async fn activate(member: &Member, endpoint: &Endpoint) -> Result<Endpoint, Daem
 /// Returns an error if the pass could not make the interfaces of an endpoint.
 pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) -> Result<(), DaemonError> {
     let vni = {
-        let state = member.replica();
+        let state = member.view();
         let status = member.reconciler.status();
         let network = state.networks.get(&endpoint.network);
         if let Some(network) = network {
@@ -215,7 +215,7 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
     };
 
     let problem = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some()));
-    let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.replica(), endpoint)) else {
+    let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.view(), endpoint)) else {
         return Ok(());
     };
 

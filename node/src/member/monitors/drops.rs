@@ -74,7 +74,7 @@ async fn rounds(member: &Arc<Member>, names: &KernelNames, file: &Path) {
     let mut saved = Instant::now();
     loop {
         applied.borrow_and_update();
-        let is_needed = member.replica().networks.values().any(needs_rules);
+        let is_needed = member.view().networks.values().any(needs_rules);
         if is_needed {
             // `pontoon policy drops` reports a failure.
             let _ = collect(member, names).await;

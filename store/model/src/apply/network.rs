@@ -139,13 +139,27 @@ impl Action for CreateNetwork {
         }
 
         change.check_name("network", &self.name, name::MAX_NAME)?;
-        if let Some(other) = change.state.network_named(&self.name) {
-            return Err(Rejection::new(
-                Reason::NetworkNameTaken,
-                format!("there is a network {} already: id {}", other.name, other.id),
-                "use another name, or remove that network",
-            ));
-        }
+        self.check_name_free(change)?;
+
+        let network = self.network(change, NetworkId::at(change.entry_index))?;
+        self.put(change, network.clone());
+        Ok(Outcome::Network(network))
+    }
+}
+
+impl CreateNetwork {
+    pub(crate) fn check_name_free(&self, change: &Changing<'_>) -> Result<(), Rejection> {
+        let Some(other) = change.state.network_named(&self.name) else { return Ok(()) };
+
+        Err(Rejection::new(
+            Reason::NetworkNameTaken,
+            format!("there is a network {} already: id {}", other.name, other.id),
+            "use another name, or remove that network",
+        ))
+    }
+
+    /// Checks the settings apart from the name, and returns the new network.
+    pub(crate) fn network(&self, change: &Changing<'_>, id: NetworkId) -> Result<Network, Rejection> {
         change.check_labels(&format!("network {}", self.name), &self.labels)?;
 
         let subnets = change.choose_subnets(self)?;
@@ -164,8 +178,8 @@ impl Action for CreateNetwork {
         // In a cluster that encrypts, a later switch of a plain network then needs no change of the MTU.
         let for_tunnel = encrypted || self.mtu.is_none() && change.state.encryption() != Encryption::Off;
 
-        let network = Network {
-            id: NetworkId::at(change.entry_index),
+        Ok(Network {
+            id,
             name: self.name.clone(),
             vni: change.choose_vni(self)?,
             mtu: change.choose_mtu(&self.shown(), mtu, &subnets, for_tunnel)?,
@@ -183,8 +197,12 @@ impl Action for CreateNetwork {
             switch: None,
             multicast: self.multicast,
             discover: parse_prefixes(&self.discover)?,
-        };
+            draft: false,
+        })
+    }
 
+    /// Writes the new network, with its reserved addresses and its copy in the engine.
+    pub(crate) fn put(&self, change: &mut Changing<'_>, network: Network) {
         change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
         if let Some(EngineRef { node, id }) = self.engine.clone() {
             change.put(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
@@ -195,8 +213,7 @@ impl Action for CreateNetwork {
         for (name, address) in &self.reservations {
             change.reserve(network.id, *address, name, Some(name.clone()));
         }
-        change.put(network.clone());
-        Ok(Outcome::Network(network))
+        change.put(network);
     }
 }
 
@@ -386,7 +403,7 @@ impl Changing<'_> {
     }
 
     /// Returns the network that the engine has already created under this id.
-    fn made_already(&self, wanted: &CreateNetwork) -> Result<Option<Network>, Rejection> {
+    pub(crate) fn made_already(&self, wanted: &CreateNetwork) -> Result<Option<Network>, Rejection> {
         let Some(EngineRef { node, id }) = &wanted.engine else { return Ok(None) };
         self.working_node(*node)?;
         check_engine_id("network", id)?;

@@ -74,7 +74,7 @@ impl Changing<'_> {
         }
         let mut pools = self.pools(Family::of(requested.cidr.addr()));
         pools.iter_mut().for_each(|(_, prefix)| *prefix = requested.cidr.prefix_len());
-        Ok(WantedSubnet { cidr: self.free_prefix(wanted, &pools)?, ..requested })
+        Ok(WantedSubnet { cidr: self.free_prefix(wanted, &pools, &[])?, ..requested })
     }
 
     /// Adds the address range from the claim. An engine sends the range with the claim only, not with the network.
@@ -93,7 +93,7 @@ impl Changing<'_> {
         Ok(subnet)
     }
 
-    pub(super) fn check_conflicts(&self, wanted: &CreateNetwork, cidr: IpNet) -> Result<(), Rejection> {
+    pub(crate) fn check_conflicts(&self, wanted: &CreateNetwork, cidr: IpNet) -> Result<(), Rejection> {
         for other in self.state.networks.values() {
             if let Some(taken) = other.subnets.iter().find(|subnet| overlap(subnet.cidr, cidr)) {
                 return Err(Rejection::new(
@@ -166,13 +166,20 @@ impl Changing<'_> {
 
     /// Returns a free subnet of the family's pools.
     fn free_subnet(&self, wanted: &CreateNetwork, family: Family) -> Result<Subnet, Rejection> {
-        checked(&WantedSubnet { cidr: self.free_prefix(wanted, &self.pools(family))?, gateway: None, ip_range: None })
+        let cidr = self.free_prefix(wanted, &self.pools(family), &[])?;
+        checked(&WantedSubnet { cidr, gateway: None, ip_range: None })
     }
 
     /// Returns a free prefix of the pools. With `force`, the prefix may overlap a route if no other prefix is free.
-    fn free_prefix(&self, wanted: &CreateNetwork, pools: &[(IpNet, u8)]) -> Result<IpNet, Rejection> {
+    /// `obstacles`: used prefixes that the state lacks.
+    pub(crate) fn free_prefix(
+        &self,
+        wanted: &CreateNetwork,
+        pools: &[(IpNet, u8)],
+        obstacles: &[IpNet],
+    ) -> Result<IpNet, Rejection> {
         let networks = self.state.networks_on_hosts().flat_map(|network| network.subnets.iter().map(|s| s.cidr));
-        let networks = networks.chain(self.claims().map(|claim| claim.cidr));
+        let networks = networks.chain(self.claims().map(|claim| claim.cidr)).chain(obstacles.iter().copied());
         let taken: Vec<IpNet> = networks.chain(self.node_addresses().map(|(_, a)| IpNet::from(a))).collect();
         let routed: Vec<IpNet> = self.occupied().map(|occupied| occupied.cidr).chain(taken.clone()).collect();
         // A host that is off keeps its name servers and its engine.
@@ -182,7 +189,7 @@ impl Changing<'_> {
         pools::choose(pools, &routed, &advisory).or_else(forced).ok_or_else(|| self.pool_exhausted(wanted, pools))
     }
 
-    fn pools(&self, family: Family) -> Vec<(IpNet, u8)> {
+    pub(crate) fn pools(&self, family: Family) -> Vec<(IpNet, u8)> {
         let Some(cluster) = &self.state.cluster else { return Vec::new() };
         match family {
             Family::V4 => cluster.pools.iter().map(|pool| (IpNet::V4(pool.cidr), pool.prefix)).collect(),

@@ -1,5 +1,6 @@
 //! The size of a block, and the choice of its addresses.
 
+use std::collections::BTreeSet;
 use std::iter::successors;
 use std::net::IpAddr;
 
@@ -63,6 +64,16 @@ impl State {
             added.extend(low.into_iter().chain(high).take(missing));
         }
         added
+    }
+
+    /// Returns the addresses for the node that has created a network without the log. They depend only on the subnets, so
+    /// the node and the log find the same addresses.
+    pub(crate) fn first_block(&self, network: &Network) -> BTreeSet<IpAddr> {
+        let mut addresses = BTreeSet::new();
+        for subnet in &network.subnets {
+            addresses.extend(self.grantable(network.id, subnet, &Stripes::default()).take(FULL_BLOCK));
+        }
+        addresses
     }
 
     /// Returns the number of a subnet's addresses that a node should return. While the subnet has room, a block may grow
@@ -130,7 +141,7 @@ impl State {
     }
 
     /// Returns the nodes that can run containers, oldest first.
-    fn hosts(&self) -> impl Iterator<Item = NodeId> {
+    pub(crate) fn hosts(&self) -> impl Iterator<Item = NodeId> {
         self.nodes.values().filter(|node| !node.voter_only).map(|node| node.id)
     }
 

@@ -98,7 +98,7 @@ message!(WrittenSubnet = v1::WrittenSubnet { subnet, ip_range, gateway, aux_addr
 message!(EngineSpec = v1::WrittenNetwork { options, ipam_options, subnets, attachable });
 message!(Network = v1::Network, "network" {
     id, name, vni, subnets, mtu, mtu_auto, description, internal, labels, created: created_ms, engine: engine_node,
-    provisional, written, encrypted, switch, multicast, discover
+    provisional, written, encrypted, switch, multicast, discover, draft
 });
 message!(Claim = v1::Claim, "claim" { cidr, ip_range, node, until: until_ms });
 message!(EngineContainer = v1::EngineContainer { id, name, fixed });

@@ -6,6 +6,7 @@ use super::{ReportContainers, Row};
 use crate::apply::Changing;
 use crate::apply::endpoint::check_sandbox;
 use crate::apply::engine::{check_engine_id, check_named, check_ports};
+use crate::declaration::Declaration;
 use crate::discovery::{Listing, MAX_HOST_LISTING_BYTES};
 use crate::name;
 use crate::object::{Endpoint, EngineNetwork, Subnet};
@@ -113,16 +114,40 @@ impl State {
 }
 
 impl Changing<'_> {
-    pub(super) fn check_report(&self, report: &ReportContainers) -> Result<(), Rejection> {
-        let network = self.network(report.network)?;
+    /// Checks that a report is the node's next one.
+    fn check_count(&self, report: &ReportContainers) -> Result<(), Rejection> {
         let node = self.working_node(report.node)?;
-        check_named(network)?;
 
-        let count = self.state.report_count(network.id, node.id);
+        let count = self.state.report_count(report.network, node.id);
         if count != report.base {
             let message = format!("node {} has made {count} reports, not {}", node.name, report.base);
             return Err(Rejection::new(Reason::EpochMismatch, message, "report the changes since the latest report"));
         }
+        Ok(())
+    }
+
+    pub(super) fn check_declaration(
+        &self,
+        report: &ReportContainers,
+        declaration: &Declaration,
+    ) -> Result<(), Rejection> {
+        self.check_count(report)?;
+
+        let is_alone = ReportContainers { declaration: None, ..report.clone() }.is_empty();
+        if is_alone && declaration.is_of(report.network, report.node) {
+            return Ok(());
+        }
+
+        let message =
+            format!("the declaration of node {} on network {} contradicts itself", report.node, report.network);
+        Err(Rejection::new(Reason::InvalidName, message, "please report this"))
+    }
+
+    pub(super) fn check_report(&self, report: &ReportContainers) -> Result<(), Rejection> {
+        let network = self.network(report.network)?;
+        let node = self.working_node(report.node)?;
+        check_named(network)?;
+        self.check_count(report)?;
 
         let removed = report.removed.iter().filter_map(|id| self.state.endpoints.get(id));
         let mut endpoints = report.rows.iter().map(|row| &row.endpoint).chain(removed);

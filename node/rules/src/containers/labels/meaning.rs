@@ -4,7 +4,7 @@ use pontoon_model::command::BALANCING;
 use pontoon_model::object::Labels;
 use pontoon_model::port::PortMapping;
 use pontoon_model::rejection::{Reason, Rejection};
-use pontoon_model::selector::Selector;
+use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
 use pontoon_model::workload::Workload;
@@ -40,6 +40,11 @@ pub(crate) fn check_level(state: &State, container: &str, labels: &Labels) -> Re
     let message = format!("the labels of container {container} have no effect while a node lacks services");
     let hint = format!("upgrade pontoond on {}", older.collect::<Vec<_>>().join(", "));
     Err(Rejection::new(Reason::FeatureLevelTooLow, message, hint))
+}
+
+/// Returns the selector of the service that a label declares.
+pub(crate) fn selector_of_service(name: &str) -> Selector {
+    Selector(vec![Term::Label(SERVICE_LABEL.to_owned(), Some(name.to_owned()))])
 }
 
 /// Meaning of the labels of one container.

@@ -32,9 +32,10 @@ impl Table {
         table
     }
 
-    /// Updates the holding of a network. Returns the replica with the takeovers that the log lacks.
+    /// Updates the holding of a network. Returns the replica with the takeovers and the drafts that the log lacks.
     pub(super) fn follow<'a>(&mut self, context: Context<'a>, id: NetworkId) -> Cow<'a, State> {
         let replica = self.expected_replica(context, id);
+        let replica = self.with_drafts(replica, context, id);
         self.update_holding(Context { replica: &replica, ..context }, id);
         replica
     }

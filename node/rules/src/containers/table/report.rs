@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use pontoon_model::declaration::Declaration;
 use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::EngineNetwork;
@@ -28,9 +29,11 @@ impl Table {
         }
 
         let mut reports = Vec::new();
-        for (&network, holding) in self.holdings.iter().filter(|(network, _)| replica.networks.contains_key(network)) {
+        for (&network, holding) in &self.holdings {
             let report = holding.difference(replica, network, node, known.remove(&network).unwrap_or_default());
-            if !report.is_empty() && !holding.is_reverted(report.base) {
+            let has_network = replica.networks.contains_key(&network) || report.declaration.is_some();
+
+            if has_network && !report.is_empty() && !holding.is_reverted(report.base) {
                 reports.push(report);
             }
         }
@@ -46,7 +49,6 @@ impl Table {
             return block?.removed.is_some().then(|| ReportContainers::empty(id, me, 0));
         };
 
-        let network = replica.networks.get(&id)?;
         if !holding.is_known_to(context) || holding.stock.reports != replica.report_count(id, me) {
             return None;
         }
@@ -59,6 +61,14 @@ impl Table {
             return Some(ReportContainers { takeovers, ..ReportContainers::empty(id, me, report.base) });
         }
 
+        // The leader must not create a service for the rows before it knows the service's address.
+        if let Some(declaration) = report.declaration {
+            let has_namesake = declaration.network.iter().any(|new| replica.network_named(&new.request.name).is_some());
+            let empty = ReportContainers::empty(id, me, report.base);
+            return (!has_namesake).then_some(ReportContainers { declaration: Some(declaration), ..empty });
+        }
+
+        let network = replica.networks.get(&id)?;
         if let Some(detached) = holding.detached_part(replica, &report) {
             report = detached;
         }
@@ -94,12 +104,13 @@ impl Holding {
             copy: self.changed_copy(replica.engine_networks.get(&(network, node))),
             host_listing: self.changed_host_listing(replica.host_listing(network, node)),
             takeovers: self.unreported_takeovers(replica),
+            declaration: unless_empty(replica.awaited(network, node, &self.declaration)),
             ..ReportContainers::empty(network, node, replica.report_count(network, node))
         }
     }
 
     /// Returns the changes of the rows and of the copy since an earlier holding, for the disk and for other nodes. The
-    /// list of the takeovers is complete.
+    /// takeovers and the declaration are complete.
     pub fn changes_since(&self, old: &Self, network: NetworkId, node: NodeId) -> ReportContainers {
         let changed = self.rows.iter().filter(|(id, row)| old.rows.get(id) != Some(row));
 
@@ -109,6 +120,7 @@ impl Holding {
             copy: self.changed_copy(old.copy.as_deref()),
             host_listing: self.changed_host_listing(old.host_listing()),
             takeovers: self.takeovers.clone(),
+            declaration: unless_empty(Declaration::clone(&self.declaration)),
             ..ReportContainers::empty(network, node, self.stock.reports)
         }
     }
@@ -129,6 +141,7 @@ impl Holding {
             self.host_listing = Some(Arc::new(listing)).filter(|listing| !listing.containers.is_empty());
         }
         self.takeovers = changes.takeovers;
+        self.declaration = changes.declaration.unwrap_or_default().into();
         self.stock.reports = changes.base;
     }
 
@@ -147,4 +160,8 @@ impl Holding {
             None => old.map(|old| EngineNetwork::removed(old.network, old.node)),
         }
     }
+}
+
+fn unless_empty(declaration: Declaration) -> Option<Box<Declaration>> {
+    (!declaration.is_empty()).then(|| Box::new(declaration))
 }

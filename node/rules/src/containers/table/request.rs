@@ -194,7 +194,7 @@ impl Step<'_> {
     }
 
     /// Returns whether a container may get an address that it has not asked for.
-    fn is_assignable(&self, address: IpAddr, family: Family) -> bool {
+    pub(super) fn is_assignable(&self, address: IpAddr, family: Family) -> bool {
         let mut ranges = self.network.subnets.iter().map(|subnet| subnet.ip_range.unwrap_or(subnet.cidr));
 
         Family::of(address) == family

@@ -92,30 +92,39 @@ impl Step<'_> {
         }
 
         let mut endpoint = Endpoint {
-            id: EndpointId::drawn(self.context.random),
-            network: self.network.id,
-            node: self.context.me,
-            name: Endpoint::short_id(&start.engine_id),
-            container_id: None,
-            aliases: Vec::new(),
-            mac: Mac::usual(&start.addresses),
-            addresses: start.addresses.clone(),
-            state: EndpointState::Pending,
-            placement: None,
-            egress: None,
-            created: self.context.now,
-            epoch: Epoch::at(self.context.replica.applied_index),
             stored_owner: self.context.replica.has_level(OWNERS).then_some(Owner::Engine),
             engine_id: Some(start.engine_id.clone()),
-            ipv6_off: false,
-            ports: Vec::new(),
-            service: HealthAndPorts::default(),
-            former_addresses: Vec::new(),
+            ..self.new_endpoint(Endpoint::short_id(&start.engine_id), start.addresses.clone())
         };
         if !self.may_have_usual_mac(&endpoint, is_successor) {
             endpoint.mac = Mac::drawn(self.context.random);
         }
         Row::of(endpoint)
+    }
+
+    /// Returns a pending endpoint without an owner.
+    pub(super) fn new_endpoint(&self, name: String, addresses: Vec<IpAddr>) -> Endpoint {
+        Endpoint {
+            id: EndpointId::drawn(self.context.random),
+            network: self.network.id,
+            node: self.context.me,
+            name,
+            container_id: None,
+            aliases: Vec::new(),
+            mac: Mac::usual(&addresses),
+            addresses,
+            state: EndpointState::Pending,
+            placement: None,
+            egress: None,
+            created: self.context.now,
+            epoch: Epoch::at(self.context.replica.applied_index),
+            stored_owner: None,
+            engine_id: None,
+            ipv6_off: false,
+            ports: Vec::new(),
+            service: HealthAndPorts::default(),
+            former_addresses: Vec::new(),
+        }
     }
 
     /// Returns whether a new container may have the MAC that follows from its addresses.
@@ -307,8 +316,7 @@ impl Step<'_> {
     }
 
     /// Records the engine's copy of the network. A copy with an empty id stands for the removal of the copy.
-    pub(super) fn set_copy(&mut self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) -> Result<(), Rejection> {
-        self.context.replica.check_copy(&copy)?;
+    pub(super) fn set_copy(&mut self, copy: EngineNetwork, handles: BTreeSet<IpAddr>) {
         if self.holding.copy.as_ref().is_none_or(|old| old.id != copy.id) {
             self.holding.stock.handles = handles;
         }
@@ -327,7 +335,6 @@ impl Step<'_> {
         }
 
         self.holding.copy = Some(Arc::new(copy)).filter(|copy| !copy.is_removed());
-        Ok(())
     }
 
     /// Adds or replaces a row, if the log can store the row.

@@ -149,13 +149,14 @@ impl Rows<'_> {
         let candidates =
             self.candidates.entry(network).or_insert_with(|| Candidates::of(state, network, facts, &BTreeSet::new()));
 
-        let (itself, servers) = match state.services_of(network).find(|service| service.addresses.contains(&address)) {
-            Some(service @ VirtualService { name, .. }) => (talker("service", name), candidates.backends(service)),
-            None => {
-                let movable = state.movables_of(network).find(|movable| movable.addresses.contains(&address))?;
-                (talker("other", &address.to_string()), movable::selected(candidates, movable))
-            }
-        };
+        let (itself, servers) =
+            match state.services_of(network).find(|service| service.all_addresses().any(|own| *own == address)) {
+                Some(service @ VirtualService { name, .. }) => (talker("service", name), candidates.backends(service)),
+                None => {
+                    let movable = state.movables_of(network).find(|movable| movable.addresses.contains(&address))?;
+                    (talker("other", &address.to_string()), movable::selected(candidates, movable))
+                }
+            };
 
         let running = servers.iter().filter(|server| server.endpoint.is_up());
         let servers: Vec<Talker> = running.map(|server| self.of_endpoint(server.endpoint)).collect();

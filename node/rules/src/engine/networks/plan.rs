@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pontoon_model::declaration::DraftNetwork;
 use pontoon_model::id::NetworkId;
 use pontoon_model::object::{EngineNetwork, Network};
 
@@ -19,11 +20,14 @@ pub struct NetworkPlan {
     pub due: EnginePlan,
     /// Time until the engine gets the next network that is held back.
     pub delay: Option<Duration>,
+    /// A network that the host must declare itself. The subnets and the VNI of the next one depend on this one.
+    pub draft: Option<DraftNetwork>,
 }
 
 impl NetworkTable {
     /// Plans the steps of the sync loop. `has_majority`: the log answers.
     pub fn plan(&self, context: NetworkContext<'_>, seen: &SeenEngine, has_majority: bool) -> NetworkPlan {
+        let draft = seen.networks.iter().find_map(|listed| self.draft(context, listed));
         let seen = self.corrected(context, seen);
         let mut due = plan(context.view, context.me, &seen);
         self.plan_replacements(context, &seen, has_majority, &mut due.orphans);
@@ -39,17 +43,18 @@ impl NetworkTable {
                 due.problems.extend(problem);
                 is_due
             }
+            EngineStep::Report(copy) if context.view.networks[&copy.network].draft => true,
             EngineStep::Name { id, .. } | EngineStep::Report(EngineNetwork { id, .. }) => {
                 self.refusal(context.view, id).is_none()
             }
             _ => true,
         });
 
-        NetworkPlan { due, delay: delays.into_iter().min() }
+        NetworkPlan { due, delay: delays.into_iter().min(), draft }
     }
 
-    /// Returns the engine's list without the removed networks, and with the marks of a copy on the matched ones. A
-    /// removed network with reported containers stays: the sync loop must first report that the containers are gone.
+    /// Returns the engine's list without the removed networks and the next drafts, and with the marks of a copy on the
+    /// matched ones. A removed network with reported containers stays: the sync loop must first report that they are gone.
     fn corrected<'a>(&self, context: NetworkContext<'_>, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
         let NetworkContext { view, me, .. } = context;
         let has_containers = |id: &str| {
@@ -63,7 +68,7 @@ impl NetworkTable {
         };
 
         let mut networks = seen.networks.clone();
-        networks.retain(|listed| !is_misnamed(listed));
+        networks.retain(|listed| !is_misnamed(listed) && self.draft(context, listed).is_none());
         networks.retain(|listed| !self.is_removed(&listed.id) || has_containers(&listed.id));
 
         for listed in &mut networks {
@@ -90,7 +95,8 @@ impl NetworkTable {
         has_majority: bool,
         orphans: &mut BTreeSet<Orphan>,
     ) {
-        let networks = context.view.networks.keys().copied();
+        // A draft would end with its copy.
+        let networks = context.view.networks.values().filter(|network| !network.draft).map(|network| network.id);
         let has_false_copy =
             |network: &NetworkId| self.has_false_pool(context, *network) && self.has_copy(context, *network);
 

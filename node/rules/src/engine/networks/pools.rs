@@ -43,6 +43,11 @@ impl NetworkTable {
             return PoolMeaning::Refused(refusal.clone());
         }
 
+        // The log may have given the subnet of a lost draft to another network.
+        if new_networks().any(|new| new.is_local() && new.original().is_none()) {
+            return PoolMeaning::Unnamed;
+        }
+
         // The placeholder serves an engine that starts before its first list, after an upgrade or the loss of the table.
         let in_log = view.network_with_subnet(pool);
         let by_log = in_log.and_then(|found| if found.provisional { stands_for(view, found) } else { Some(found) });
@@ -51,7 +56,7 @@ impl NetworkTable {
         }
 
         // A network that has relied on the subnet of a removed network will never get its name.
-        let is_new = in_log.is_some() || new_networks().any(|new| new.has_handles() || new.original().is_none());
+        let is_new = in_log.is_some() || new_networks().any(|new| new.is_local() || new.original().is_none());
         if is_new {
             PoolMeaning::Unnamed
         } else if self.source_of(pool) != PoolSource::Given || view.claims.contains_key(&pool) {

@@ -22,6 +22,17 @@ pub struct NetworkRequest {
 }
 
 impl NetworkRequest {
+    /// Returns whether the user has left the subnets and the VNI to Pontoon.
+    pub fn is_automatic(&self) -> bool {
+        self.subnets.is_empty() && self.vni.is_none()
+    }
+
+    /// Asks for the encryption that a draft has got by the cluster's default.
+    #[must_use]
+    pub fn keeping_encryption_of(self, draft: Option<&Network>) -> Self {
+        if draft.is_some_and(|draft| draft.encrypted) { Self { encrypted: Some(true), ..self } } else { self }
+    }
+
     /// Replaces a request whose row was lost. The subnets count as the user's, so that no given subnet is dropped in
     /// silence.
     pub fn assumed(provisional: &Network) -> Self {

@@ -70,8 +70,9 @@ pub enum PoolSource {
     Given,
     /// The cluster has chosen the subnet.
     Chosen,
-    /// The host has chosen a handle, because the cluster had no majority.
-    Handle,
+    /// The host has chosen the subnet, because the cluster had no majority.
+    #[serde(alias = "Handle")]
+    Local,
 }
 
 /// A network of the engine that the cluster has not accepted.
@@ -83,15 +84,16 @@ pub struct NewNetwork {
     pub(super) original: Option<u64>,
     /// Network of the cluster whose copy the new network is to become.
     pub(super) namesake: Option<u64>,
-    /// True if a pool is a handle. The log then knows nothing of the new network.
-    pub(super) has_handles: bool,
+    /// True if the log has not answered during the creation. The host then decides by the name.
+    #[serde(alias = "has_handles")]
+    pub(super) is_local: bool,
     pub(super) refusal: Option<NetworkRefusal>,
 }
 
 impl NewNetwork {
     /// Returns a new network with a user's settings.
-    pub fn requested(request: NetworkRequest, has_handles: bool) -> Self {
-        Self { request: Some(request), has_handles, ..Self::default() }
+    pub fn requested(request: NetworkRequest, is_local: bool) -> Self {
+        Self { request: Some(request), is_local, ..Self::default() }
     }
 
     /// Records the network of the cluster that has a requested subnet or the requested VNI.
@@ -116,14 +118,15 @@ impl NewNetwork {
         self.original.map(NetworkId)
     }
 
-    /// Returns whether a pool is a handle.
-    pub fn has_handles(&self) -> bool {
-        self.has_handles
+    /// Returns whether the log has not answered during the creation.
+    pub fn is_local(&self) -> bool {
+        self.is_local
     }
 
     /// Returns the network whose copy this network with the name `name` is to become.
     pub fn meant_for(&self, view: &State, name: &str) -> Option<NetworkId> {
-        let by_name = view.network_named(name).filter(|_| self.has_handles).map(|network| network.id);
+        let in_log = view.networks.values().find(|network| network.name == name && !network.draft);
+        let by_name = in_log.filter(|_| self.is_local).map(|network| network.id);
         by_name.or(self.namesake.map(NetworkId))
     }
 
@@ -133,7 +136,7 @@ impl NewNetwork {
     }
 }
 
-/// The conflict of a new network with a network of the cluster. No container starts on the new network.
+/// The conflict of a new network with a network of the cluster. Containers start only if the new network is a draft.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRefusal {
     existing: u64,
@@ -151,6 +154,12 @@ impl NetworkRefusal {
             message: format!("Docker's new network {name} starts no container: {reason}"),
             hint,
         }
+    }
+
+    /// Returns the refusal of a draft that cannot become the copy of `existing`. Its containers keep running.
+    pub fn of_draft(name: &str, existing: NetworkId, reason: &str, hint: String) -> Self {
+        let message = format!("the containers on network {name} reach no other host: {reason}");
+        Self { existing: existing.0, message, hint }
     }
 
     /// Returns the refusal of a network that has the subnet or the VNI of `original`.

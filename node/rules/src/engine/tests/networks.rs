@@ -128,7 +128,7 @@ fn a_handle_gives_addresses_once_its_network_is_a_copy() {
     let mut host = Host::new();
     assert_eq!(host.meaning(9), PoolMeaning::Unknown);
 
-    host.record(NetworkEvent::Offered(pool(9), PoolSource::Handle));
+    host.record(NetworkEvent::Offered(pool(9), PoolSource::Local));
     assert_eq!(host.meaning(9), PoolMeaning::Offered);
 
     host.record(created(COPY, 9, true));

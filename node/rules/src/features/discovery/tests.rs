@@ -248,6 +248,7 @@ fn a_container_that_cannot_serve_dies_at_once_and_starts_again() {
     let mut host = Host::new();
     let app = host.remote("app", &[PROXY]);
     let drain = VirtualService {
+        former_addresses: Vec::new(),
         id: ServiceId(1),
         network: PROXY,
         name: "web".into(),

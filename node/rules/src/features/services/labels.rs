@@ -6,12 +6,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_model::command::Command;
-use pontoon_model::id::NetworkId;
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Labels};
 use pontoon_model::port::Port;
-use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::{CreateService, RemoveService, VirtualService};
-use pontoon_model::state::State;
+use pontoon_model::state::{ObjectKey, State};
 use pontoon_proto::ShellCommand;
 
 use self::ports::Wish;
@@ -19,7 +18,7 @@ use super::projects::{may_carry_ports, port_networks};
 use crate::containers::compose;
 use crate::containers::declarations::{Declarations, GRACE};
 use crate::containers::labels::keys::{PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
-use crate::containers::labels::meaning::{Parsed, parse};
+use crate::containers::labels::meaning::{Parsed, parse, selector_of_service};
 use crate::containers::workloads::{describe, labelled, on_all_networks};
 
 /// Describes a container whose label declares a service of this name.
@@ -78,12 +77,41 @@ pub fn declarations(state: &State) -> Declarations {
     found
 }
 
+/// Publishes the ports of node `me`'s labels in its view, as the leader will. Returns the keys of the changed objects.
+pub fn anticipate_ports(view: &mut State, me: NodeId) -> BTreeSet<ObjectKey> {
+    let mut changed = BTreeSet::new();
+
+    // A port leaves its old service in the first round, and reaches its new service in the second.
+    for _ in 0..2 {
+        for (command, grace) in declarations(view).commands {
+            if grace.is_zero() && may_anticipate(view, me, &command) {
+                changed.extend(view.anticipate(&command));
+            }
+        }
+    }
+    changed
+}
+
+/// Returns whether node `me` applies a command before the log. The labels of other hosts may be outdated, and open nothing.
+fn may_anticipate(view: &State, me: NodeId, command: &Command) -> bool {
+    match command {
+        Command::UnpublishPorts(_) => true,
+        Command::PublishPorts(new) => {
+            let workloads = view.reported_endpoints(new.network, me).filter_map(|own| view.workload(own));
+            let own: BTreeSet<Port> =
+                workloads.flat_map(|workload| parse(&workload.labels).ports).map(|wish| wish.port).collect();
+            new.ports.iter().all(|published| own.contains(&published.port))
+        }
+        _ => false,
+    }
+}
+
 /// Returns the command that creates the service of a label.
 fn creation(network: NetworkId, name: &str) -> Command {
     Command::CreateService(CreateService {
         network,
         name: name.to_owned(),
-        selector: Selector(vec![Term::Label(SERVICE_LABEL.to_owned(), Some(name.to_owned()))]),
+        selector: selector_of_service(name),
         addresses: Vec::new(),
         sticky: false,
         declared: true,

@@ -131,6 +131,11 @@ impl ServiceInputs {
             summary.largest = summary.largest.max(backends.len());
 
             self.pools.insert((network.id, PoolKey::Service(service.id)), pool(service, &backends));
+            for &address in &service.former_addresses {
+                let former = Pool { addresses: vec![address], ..pool(service, &backends) };
+                self.pools.insert((network.id, PoolKey::Former(address)), former);
+            }
+
             if service.published.is_empty() {
                 continue;
             }

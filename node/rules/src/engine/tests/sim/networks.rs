@@ -22,8 +22,8 @@ impl Sim {
     }
 
     /// Adds a network to the engine, with the driver's call.
-    pub(super) fn add_network(&mut self, net: Net, has_handles: bool) {
-        let new = NewNetwork::requested((&CreateNetwork::default()).into(), has_handles);
+    pub(super) fn add_network(&mut self, net: Net, is_local: bool) {
+        let new = NewNetwork::requested((&CreateNetwork::default()).into(), is_local);
         self.record_network(NetworkEvent::Created(net.id.clone(), Vec::from_iter(net.pool), new));
         self.networks.push(net);
     }
@@ -53,7 +53,7 @@ impl Sim {
         }
 
         let handle = format!("240.{}.{}.0/24", self.count / 256 % 256, self.count % 256).parse().unwrap();
-        self.record_network(NetworkEvent::Offered(handle, PoolSource::Handle));
+        self.record_network(NetworkEvent::Offered(handle, PoolSource::Local));
 
         let ours = Some((NetworkId(0), false));
         self.add_network(Net { id, name: name.to_owned(), ours, left: false, pool: Some(handle) }, true);

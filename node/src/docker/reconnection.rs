@@ -1,0 +1,113 @@
+//! Takes containers off a network, and puts them on it again with their settings. Only in this way does the engine give
+//! a running container other addresses.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+use std::{fs, io};
+
+use pontoon_proto::ShellCommand;
+use pontoon_rules::containers::seen::SeenContainer;
+use pontoon_store::write_durably;
+use serde::{Deserialize, Serialize};
+
+use super::engine::{Engine, EngineError};
+use super::listed::EndpointSettings;
+
+/// Failure that ends the move of a network.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum MoveError {
+    #[error(transparent)]
+    Engine(#[from] EngineError),
+    #[error("cannot write into the data folder: {0}")]
+    Disk(#[from] io::Error),
+}
+
+/// A container between its old and its new connection. The engine forgets the settings, so a file keeps them.
+#[derive(Debug, Serialize, Deserialize)]
+struct Detached {
+    name: String,
+    settings: Option<EndpointSettings>,
+}
+
+/// The reconnection of containers on one network.
+pub(super) struct Reconnection<'a> {
+    engine: &'a Engine,
+    /// Name of the network.
+    network: &'a str,
+    file: PathBuf,
+    /// Containers by the engine's id.
+    detached: BTreeMap<String, Detached>,
+    warnings: Vec<String>,
+}
+
+impl<'a> Reconnection<'a> {
+    /// Begins a reconnection, with the containers that an interrupted one has left in the file.
+    pub(super) fn open(engine: &'a Engine, network: &'a str, file: PathBuf) -> Self {
+        let earlier = fs::read(&file).unwrap_or_default();
+        let detached = serde_json::from_slice(&earlier).unwrap_or_default();
+
+        Self { engine, network, file, detached, warnings: Vec::new() }
+    }
+
+    /// Saves the settings of containers, and takes them off the network.
+    pub(super) async fn detach(&mut self, containers: &[SeenContainer]) -> Result<(), MoveError> {
+        let Self { engine, network, .. } = *self;
+
+        // The file of an interrupted move has settings that the engine has forgotten, so its entries win.
+        for SeenContainer { id, name, .. } in containers {
+            let inspection = engine.inspect(id).await?;
+            let settings = inspection.and_then(|mut found| found.network_settings.networks.remove(network)).flatten();
+            self.detached.entry(id.clone()).or_insert(Detached { name: name.clone(), settings });
+        }
+        write_durably(&self.file, &serde_json::to_vec(&self.detached).map_err(io::Error::other)?)?;
+
+        for container in containers {
+            if let Err(error) = engine.detach(&container.name, network).await {
+                self.warnings.push(loss(network, &error.to_string()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Puts the containers on the network that has the name now. Returns the warnings.
+    pub(super) async fn attach(mut self) -> Result<Vec<String>, MoveError> {
+        for (id, container) in &self.detached {
+            let result = self.attach_one(id, container).await;
+            self.warnings.extend(result.unwrap_or_else(|error| Some(loss(self.network, &error.to_string()))));
+        }
+
+        fs::remove_file(&self.file)?;
+        Ok(self.warnings)
+    }
+
+    /// Connects a container, unless an interrupted move has done so. Returns the warning for a running container.
+    async fn attach_one(
+        &self,
+        id: &str,
+        Detached { name, settings }: &Detached,
+    ) -> Result<Option<String>, EngineError> {
+        let network = self.network;
+        let Some(found) = self.engine.inspect(id).await? else { return Ok(None) };
+
+        let present = found.network_settings.networks.get(network).and_then(Option::as_ref);
+        if present.is_none_or(|endpoint| endpoint.endpoint_id.is_empty()) {
+            self.engine.attach(name, network, settings.clone()).await?;
+        }
+
+        Ok(found.state.running.then(|| {
+            format!(
+                "container {name} has another address and interface on network {network}; if its program depends on the \
+                 old ones, run {}",
+                ShellCommand::new("docker restart").arg(name)
+            )
+        }))
+    }
+}
+
+/// Returns the warning for a network whose containers cannot move.
+pub(super) fn loss(network: &str, why: &str) -> String {
+    format!(
+        "containers have lost the network {network}: {why}; remove them and create them again, for example with docker \
+         compose down and docker compose up"
+    )
+}

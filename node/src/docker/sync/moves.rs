@@ -1,0 +1,84 @@
+//! Moves the running containers of a draft that has given way. Their network in the engine is now the copy of a network
+//! with other subnets.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
+use pontoon_rules::engine::Unconnected;
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::Network;
+
+use crate::docker::context::EngineSync;
+use crate::docker::engine::Engine;
+use crate::docker::reconnection::{MoveError, Reconnection, loss};
+
+/// Moves the containers whose addresses their network does not have. `lost`: the engine's endpoints that the node lacks.
+pub(super) async fn run(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, lost: &BTreeMap<String, Unconnected>) {
+    if lost.is_empty() {
+        return;
+    }
+
+    let mut due = BTreeMap::<NetworkId, Vec<SeenContainer>>::new();
+    for container in &seen.containers {
+        for attachment in container.attachments.iter().filter(|attachment| lost.contains_key(&attachment.endpoint)) {
+            if let Some(network) = destination(sync, engine, container, attachment).await {
+                due.entry(network).or_default().push(container.clone());
+            }
+        }
+    }
+
+    for (network, containers) in due {
+        move_to(sync, engine, network, &containers).await;
+    }
+}
+
+/// Finishes the moves that the end of a daemon or of the engine has interrupted.
+pub(super) async fn resume(sync: &EngineSync, engine: &Engine) {
+    let networks: Vec<NetworkId> = sync.member.view().networks.keys().copied().collect();
+
+    for network in networks.into_iter().filter(|network| file(sync, *network).exists()) {
+        move_to(sync, engine, network, &[]).await;
+    }
+}
+
+/// Returns the network of an attachment, if the container runs with an address outside its subnets.
+async fn destination(
+    sync: &EngineSync,
+    engine: &Engine,
+    container: &SeenContainer,
+    attachment: &SeenAttachment,
+) -> Option<NetworkId> {
+    // A chosen address would fail the connection, and the engine would forget the container's settings.
+    if attachment.fixed || sync.member.local_endpoints.has_ended_in_engine(&attachment.endpoint) {
+        return None;
+    }
+
+    let network = sync.member.view().network_of_engine(sync.member.node(), &attachment.network).cloned();
+    let Network { id, subnets, .. } = network?;
+
+    let found = engine.inspect(&container.id).await.ok()?.filter(|found| found.state.running)?;
+    let mut endpoints = found.network_settings.networks.values().flatten();
+    let addresses = endpoints.find(|settings| settings.endpoint_id == attachment.endpoint)?.addresses();
+
+    addresses.iter().any(|address| subnets.iter().all(|subnet| !subnet.cidr.contains(address))).then_some(id)
+}
+
+async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, containers: &[SeenContainer]) {
+    let Some(name) = sync.member.view().networks.get(&network).map(|found| found.name.clone()) else { return };
+
+    let moved: Result<Vec<String>, MoveError> = async {
+        let mut reconnection = Reconnection::open(engine, &name, file(sync, network));
+        reconnection.detach(containers).await?;
+        reconnection.attach().await
+    }
+    .await;
+
+    for warning in moved.unwrap_or_else(|error| vec![loss(&name, &error.to_string())]) {
+        sync.member.warnings.add_past(warning);
+    }
+}
+
+fn file(sync: &EngineSync, network: NetworkId) -> PathBuf {
+    sync.daemon.config.data_dir.join(format!("move-{network}.json"))
+}
