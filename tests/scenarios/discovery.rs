@@ -1,7 +1,7 @@
 //! The discovery socket, with real engines and real tools. Each scenario has many steps, because the start of the
 //! engines costs most of its time.
 
-mod caller;
+pub(crate) mod caller;
 mod hosts;
 mod limits;
 mod oracle;

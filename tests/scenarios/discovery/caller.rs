@@ -14,14 +14,14 @@ use crate::docker::recipes::percent_encoded;
 use crate::services::items;
 
 /// A process that connects to a socket with Docker's API.
-pub(super) struct Caller {
+pub(crate) struct Caller {
     pub(super) netns: Netns,
     socket: PathBuf,
 }
 
 impl Caller {
     /// Returns a container as a caller of its host's discovery socket.
-    pub(super) fn container(cluster: &Cluster, host: usize, name: &str) -> Result<Self> {
+    pub(crate) fn container(cluster: &Cluster, host: usize, name: &str) -> Result<Self> {
         let engine = cluster.engine(host);
         Ok(Self { netns: engine.netns(name)?, socket: engine.discovery_socket() })
     }
@@ -79,7 +79,7 @@ impl Caller {
     }
 
     /// Waits until a field in the inspection of a container has a value. `field` is a JSON pointer.
-    pub(super) fn shows(&self, container: &str, field: &str, value: &str) -> Result<()> {
+    pub(crate) fn shows(&self, container: &str, field: &str, value: &str) -> Result<()> {
         wait_for(&format!("{field} of {container} to be {value}"), SOON, || {
             let inspection = self.get(&format!("/containers/{container}/json"))?;
             ensure!(inspection.pointer(field).is_some_and(|found| found == value), "{inspection}");

@@ -6,6 +6,7 @@ pub(crate) mod blocks;
 mod boots;
 mod churn;
 mod containers;
+mod declarations;
 mod fixed;
 mod gateway;
 mod identity;

@@ -1,12 +1,15 @@
 //! A network that an engine has created beside another host keeps starting containers, whichever record is lost.
 
 use std::fs;
+use std::process::Command;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Options, run_with};
-use pontoon_tests::wait_for;
+use pontoon_tests::{elapse, wait_for};
 use serde_json::{Value, json};
 
+use super::declarations::{HOSTS_PART, contains};
 use super::networks::problem;
 use super::restarts::{TWO, placed};
 use super::sync::{deploy, deploy_on_both};
@@ -14,17 +17,29 @@ use super::{SOON, appears, knows_the_engines, on_engines, reaches, run_on};
 use crate::services::{mentions, shows};
 use crate::upgrade::{OLD, daemons, replace};
 
-/// Returns the subnet that a host's engine has for the network `app`.
-fn pool(cluster: &Cluster, host: usize) -> Result<String> {
-    let network = cluster.engine(host).get("/networks/app")?;
+/// Range of the handles.
+const HANDLES: &str = "240.0.0.0/4";
+/// Age of a snapshot at its return. The cluster forgets an unused pool within half a minute.
+const SNAPSHOT_AGE: Duration = Duration::from_secs(40);
+
+/// Returns the subnet that a host's engine has for a network.
+fn pool(cluster: &Cluster, host: usize, network: &str) -> Result<String> {
+    let network = cluster.engine(host).get(&format!("/networks/{network}"))?;
     Ok(network["IPAM"]["Config"][0]["Subnet"].as_str().context("no subnet")?.to_owned())
 }
 
+/// Checks that the second host's engine has a subnet of `range` for a network.
+fn has_pool_in(cluster: &Cluster, network: &str, range: &str) -> Result<()> {
+    let pool = pool(cluster, 1, network)?;
+    ensure!(contains(range, &pool), "the pool {pool} of {network} is outside {range}");
+    Ok(())
+}
+
 /// Does the work of `docker compose down` and `up` on a host.
-fn deploy_again(cluster: &Cluster, host: usize) -> Result<()> {
-    cluster.engine(host).docker(&format!("rm -f app{host}"))?;
-    cluster.engine(host).api("DELETE /networks/app", &Value::Null)?;
-    deploy(cluster, host, "app", &json!([]))
+fn deploy_again(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
+    cluster.engine(host).docker(&format!("rm -f {network}{host}"))?;
+    cluster.engine(host).api(&format!("DELETE /networks/{network}"), &Value::Null)?;
+    deploy(cluster, host, network, &json!([]))
 }
 
 /// Checks that the container of a host starts again, and after a boot.
@@ -45,9 +60,9 @@ fn a_false_pool_starts_containers_after_a_recovery_also_if_another_network_has_i
     on_engines(&TWO, |cluster| {
         deploy_on_both(cluster, "app", &json!([]))?;
         placed(cluster, 2)?;
-        deploy_again(cluster, 0)?;
+        deploy_again(cluster, 0, "app")?;
         placed(cluster, 2)?;
-        let false_pool = pool(cluster, 0)?;
+        let false_pool = pool(cluster, 0, "app")?;
         ensure!(false_pool != "10.0.0.0/24", "the engine has the real subnet");
 
         cluster.cut(0)?;
@@ -61,22 +76,25 @@ fn a_false_pool_starts_containers_after_a_recovery_also_if_another_network_has_i
 
         // The cure of the warning frees the subnet.
         problem(cluster, 0, &["cannot get network other", "docker compose down and up"])?;
-        deploy_again(cluster, 0)?;
+        deploy_again(cluster, 0, "app")?;
         appears(cluster, 0, "other")
     })
 }
 
-#[test]
-fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
-    on_engines(&TWO, |cluster| {
+/// `init` has options of `pontoon init`. A deployment without a majority must get its pool from `range`.
+fn starts_after_the_loss_of_the_table(init: &str, range: &str) -> Result<()> {
+    run_with(Options { hosts: 2, engines: TWO.to_vec(), init: init.to_owned(), ..Options::default() }, |cluster| {
+        cluster.form()?;
+        knows_the_engines(cluster)?;
+
         deploy(cluster, 0, "app", &json!([]))?;
         appears(cluster, 1, "app")?;
         run_on(cluster, 1, "app", "app1", "")?;
         placed(cluster, 2)?;
 
         cluster.daemon(0).kill9()?;
-        deploy_again(cluster, 1)?;
-        ensure!(pool(cluster, 1)?.starts_with("24"), "the engine has no handle");
+        deploy_again(cluster, 1, "app")?;
+        has_pool_in(cluster, "app", range)?;
         cluster.daemon(0).up()?;
         let container = cluster.engine(1).docker("inspect -f {{.Id}} app1")?;
         shows(cluster, 0, "network inspect app", |answer| answer.to_string().contains(&container))?;
@@ -89,6 +107,51 @@ fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
             status["data_plane"]["first_pass_done"] == true && !mentions(&status["warnings"], &["table of containers"])
         })?;
 
+        starts_again(cluster, 1)
+    })
+}
+
+/// Eight subnets are too few to give each host a part of the pool.
+#[test]
+fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
+    starts_after_the_loss_of_the_table("--pool 10.0.0.0/21", HANDLES)
+}
+
+#[test]
+fn a_false_pool_from_an_outage_starts_containers_after_the_loss_of_the_table_before_release() -> Result<()> {
+    starts_after_the_loss_of_the_table("", HOSTS_PART)
+}
+
+/// Boots the second host after a script has run for the data folders of its daemon and its engine. `$1` is the folder.
+fn boot_after(cluster: &mut Cluster, script: &str) -> Result<()> {
+    let folders = [cluster.daemon(1).data_dir(), cluster.engine(1).socket().with_file_name("data")];
+    cluster.cut_power(1)?;
+
+    for folder in folders {
+        let status = Command::new("sh").args(["-ec", script, "sh"]).arg(&folder).status()?;
+        ensure!(status.success(), "`{script}` fails for {}", folder.display());
+    }
+    cluster.boot(1)
+}
+
+#[test]
+fn a_host_from_a_snapshot_starts_the_containers_of_an_earlier_false_pool_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy_on_both(cluster, "app", &json!([]))?;
+        placed(cluster, 2)?;
+        let earlier = pool(cluster, 1, "app")?;
+        ensure!(earlier != "10.0.0.0/24", "the engine has the real subnet");
+        boot_after(cluster, r#"cp -a "$1" "$1.snapshot""#)?;
+        reaches(cluster, 1, "app1", "app0")?;
+
+        deploy_again(cluster, 1, "app")?;
+        placed(cluster, 2)?;
+        elapse(SNAPSHOT_AGE);
+
+        boot_after(cluster, r#"mv "$1" "$1.lost"; mv "$1.snapshot" "$1""#)?;
+        ensure!(pool(cluster, 1, "app")? == earlier, "the engine has not gone back");
+        reaches(cluster, 1, "app1", "app0")?;
+        reaches(cluster, 0, "app0", "app1")?;
         starts_again(cluster, 1)
     })
 }
@@ -115,32 +178,46 @@ fn the_first_deployment_on_a_reinstalled_host_keeps_its_network() -> Result<()> 
 
 /// The upgrade of the second host comes with a boot, so its engine starts before the new daemon has any list.
 #[test]
-fn a_false_pool_of_an_old_daemon_keeps_its_running_and_its_stopped_container() -> Result<()> {
+fn a_false_pool_and_a_handle_of_an_old_daemon_keep_their_running_and_stopped_containers() -> Result<()> {
     run_with(Options { engines: TWO.to_vec(), ..daemons(2, OLD) }, |cluster| {
         cluster.form()?;
         knows_the_engines(cluster)?;
 
-        // The releases without a table give a removed copy back at once, and so leave no false pool.
-        let table = cluster.daemon(1).data_dir().join("table");
-        deploy(cluster, 0, "app", &json!([]))?;
-        appears(cluster, 1, "app")?;
-        run_on(cluster, 1, "app", "app1", "--restart always")?;
-        if table.exists() {
-            deploy_again(cluster, 1)?;
-            ensure!(pool(cluster, 1)? != "10.0.0.0/24", "the engine has the real subnet");
+        let networks = ["app", "outage"];
+        for network in networks {
+            deploy(cluster, 0, network, &json!([]))?;
+            appears(cluster, 1, network)?;
+            run_on(cluster, 1, network, &format!("{network}1"), "--restart always")?;
+            reaches(cluster, 0, &format!("{network}0"), format!("{network}1"))?;
         }
 
-        run_on(cluster, 1, "app", "stopped", "")?;
-        reaches(cluster, 0, "app0", "stopped")?;
-        cluster.engine(1).docker("stop -t 0 stopped")?;
+        // The releases without a table give a removed copy back at once, and so leave no false pool.
+        if cluster.daemon(1).data_dir().join("table").exists() {
+            deploy_again(cluster, 1, "app")?;
+            ensure!(pool(cluster, 1, "app")? != "10.0.0.0/24", "the engine has the real subnet");
+
+            cluster.daemon(0).kill9()?;
+            deploy_again(cluster, 1, "outage")?;
+            has_pool_in(cluster, "outage", HANDLES)?;
+            cluster.daemon(0).up()?;
+        }
+
+        for network in networks {
+            let stopped = format!("{network}-stopped");
+            run_on(cluster, 1, network, &stopped, "")?;
+            reaches(cluster, 0, &format!("{network}0"), &stopped)?;
+            cluster.engine(1).docker(&format!("stop -t 0 {stopped}"))?;
+        }
 
         replace(cluster, 0, None)?;
         cluster.cut_power(1)?;
         cluster.daemon(1).options_mut().program = None;
         cluster.boot(1)?;
-        reaches(cluster, 1, "app1", "app0")?;
 
-        cluster.engine(1).docker("start stopped")?;
-        reaches(cluster, 0, "app0", "stopped")
+        networks.into_iter().try_for_each(|network| {
+            reaches(cluster, 1, &format!("{network}1"), format!("{network}0"))?;
+            cluster.engine(1).docker(&format!("start {network}-stopped"))?;
+            reaches(cluster, 0, &format!("{network}0"), format!("{network}-stopped"))
+        })
     })
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, Disk, EngineKind, IMAGE, Options, Project, run_with};
-use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::json;
@@ -120,7 +119,9 @@ impl Shop {
             self.compose(cluster, 1, "up -d")?;
             self.works_on(cluster, 1)?;
             self.deploy(cluster, 1, || self.works_on(cluster, 1))?;
-            cluster.engine(1).refuses(&format!("{CREATE} new"), &["no answer from h1"])?;
+            cluster
+                .engine(1)
+                .refuses(&format!("{CREATE} --subnet 10.99.0.0/24 new"), &["majority", "no answer from h1"])?;
 
             cluster.cut_power(1)?;
             cluster.boot(1)?;
@@ -208,7 +209,7 @@ fn twenty_containers_on_the_newest_engine_before_release() -> Result<()> {
 }
 
 #[test]
-fn a_new_network_from_an_outage_names_a_cure_that_works() -> Result<()> {
+fn a_project_returns_to_its_old_name_in_an_outage_before_release() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
         let services = format!("  web: {{image: {IMAGE}, stop_signal: SIGKILL}}\n");
         let old = Project::new(ComposeVersion::Two, cluster.engine(1), "old", &services)?;
@@ -217,14 +218,11 @@ fn a_new_network_from_an_outage_names_a_cure_that_works() -> Result<()> {
 
         cluster.daemon(0).kill9()?;
         old.run("down")?;
-        fails_with(new.run("up -d"), "run docker compose down")?;
+        new.run("up -d")?;
         old.run("up -d")?;
 
         new.run("down")?;
         cluster.daemon(0).up()?;
-        cluster.wait_all_ready()?;
-        // The second host has shown all nodes as ready throughout the outage.
-        shows(cluster, 1, "network ls", |answer| answer["freshness"]["linearizable"] == true)?;
         new.run("up -d")
     })
 }

@@ -27,10 +27,15 @@ pub(super) const BACKEND: &str = "--restart always -l pontoon.service=web -l pon
 
 /// Waits until a container runs on the network `app`, and starts a server there.
 pub(crate) fn serve(cluster: &Cluster, host: usize, name: &str) -> Result<Member> {
+    serve_on(cluster, host, "app", name)
+}
+
+/// Waits until a container runs on a network, and starts a server there.
+pub(crate) fn serve_on(cluster: &Cluster, host: usize, network: &str, name: &str) -> Result<Member> {
     wait_for(&format!("{name} to run"), SOON * 2, || {
         let inspected = cluster.engine(host).get(&format!("/containers/{name}/json"))?;
         ensure!(inspected["State"]["Running"] == true, "{}", inspected["State"]);
-        let address = |field| inspected["NetworkSettings"]["Networks"]["app"][field].as_str()?.parse().ok();
+        let address = |field| inspected["NetworkSettings"]["Networks"][network][field].as_str()?.parse().ok();
         let addresses = ["IPAddress", "GlobalIPv6Address"].into_iter().filter_map(address).collect();
         let netns = cluster.engine(host).netns(name)?;
         Ok(Member { server: Server::start(&netns, name, PORT)?, netns, addresses })
@@ -43,7 +48,7 @@ fn start(cluster: &Cluster, host: usize, name: &str, more: &str) -> Result<Membe
 }
 
 /// Waits until a name has these IPv4 addresses in a container.
-pub(super) fn resolves(client: &Member, name: &str, expected: &[IpAddr]) -> Result<()> {
+pub(crate) fn resolves(client: &Member, name: &str, expected: &[IpAddr]) -> Result<()> {
     let dns = DnsClient::in_netns(client.netns.clone(), SOON / 10)?;
     wait_for(&format!("{name} to have {expected:?}"), SOON, || {
         let found = dns.addresses(name)?;
