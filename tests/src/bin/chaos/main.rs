@@ -3,7 +3,7 @@
 //! The hosts run a Compose application ([`app`]). A seeded [`schedule`] has episodes of overlapping faults and
 //! deployments. All faults end with their episode, and the application must then recover. [`record::Kind`] lists the
 //! violations. Between the episodes, hosts take the [`databases`] over. The run continues after a violation, so
-//! that no kind hides another kind.
+//! that no kind hides another kind. Beside the application, the hosts deploy new and renamed [`projects`].
 
 mod app;
 mod balancers;
@@ -12,6 +12,7 @@ mod datagrams;
 mod folders;
 mod networkless;
 mod policy;
+mod projects;
 mod record;
 mod schedule;
 mod servers;

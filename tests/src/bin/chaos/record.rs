@@ -46,9 +46,13 @@ pub(crate) enum Kind {
     NoDatabase,
     /// A running container lacks its network, and `pontoon status` on its host does not name the container.
     SilentLoss,
+    /// The service or the port of a new project fails on its own host, or on any host after the end of all faults.
+    DeadProject,
+    /// After the end of all faults, a host still has the network of a project that all hosts have removed.
+    Leftover,
 }
 
-const KINDS: [Kind; 16] = [
+const KINDS: [Kind; 18] = [
     Kind::WrongName,
     Kind::StrayDatagram,
     Kind::DoubleAddress,
@@ -65,6 +69,8 @@ const KINDS: [Kind; 16] = [
     Kind::StaleWrite,
     Kind::NoDatabase,
     Kind::SilentLoss,
+    Kind::DeadProject,
+    Kind::Leftover,
 ];
 
 #[derive(Debug, Default)]

@@ -108,12 +108,24 @@ pub(crate) enum Deployment {
     Exchange,
 }
 
+/// Kinds of projects that replace the last project of a host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Launch {
+    /// A new name with a new port. The old project ends afterwards.
+    New,
+    /// The old project ends first. A new name takes its port, unless another host has also run the old project.
+    Renamed,
+    /// The project that this other host has just deployed.
+    SameAs(usize),
+}
+
 /// An event of an episode.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Event {
     Begin(Fault),
     End(Fault),
     Deploy(usize, Deployment),
+    Launch(usize, Launch),
     Wait(Duration),
 }
 
@@ -170,11 +182,29 @@ impl Schedule {
         Event::Wait(Duration::from_millis(self.pick(&DURATIONS)))
     }
 
-    /// Returns a deployment with some probability, on a host whose daemon and engine work.
-    fn deployment(&mut self, probability: f64, faults: &[Fault]) -> Option<Event> {
+    /// Returns the hosts whose daemon and engine work.
+    fn living(&self, faults: &[Fault]) -> Vec<usize> {
         let stopped =
             |host| faults.iter().any(|fault| fault.host == host && (fault.stops_daemon() || fault.stops_engine()));
-        let hosts: Vec<usize> = (0..self.hosts).filter(|&host| !stopped(host)).collect();
+        (0..self.hosts).filter(|&host| !stopped(host)).collect()
+    }
+
+    /// Returns a project with some probability, on one living host or on all of them.
+    fn launches(&mut self, probability: f64, faults: &[Fault]) -> Vec<Event> {
+        let mut hosts = self.living(faults);
+        hosts.shuffle(&mut self.rng);
+        let Some(first) = hosts.pop().filter(|_| self.rng.random_bool(probability)) else { return Vec::new() };
+
+        let mut events = vec![Event::Launch(first, self.pick(&[Launch::New, Launch::Renamed]))];
+        if self.rng.random_bool(0.5) {
+            events.extend(hosts.into_iter().map(|host| Event::Launch(host, Launch::SameAs(first))));
+        }
+        events
+    }
+
+    /// Returns a deployment with some probability, on a living host.
+    fn deployment(&mut self, probability: f64, faults: &[Fault]) -> Option<Event> {
+        let hosts = self.living(faults);
         let deployment = self.pick(&[Deployment::DownUp, Deployment::Recreate, Deployment::StopStart]);
         (!hosts.is_empty() && self.rng.random_bool(probability)).then(|| Event::Deploy(self.pick(&hosts), deployment))
     }
@@ -190,8 +220,9 @@ impl Iterator for Schedule {
         }
         let harm = self.deck.pop()?;
         let mut faults = vec![self.fault(harm)];
+        let mut events = self.launches(0.15, &[]);
         // The first fault follows a deployment without a pause.
-        let mut events: Vec<Event> = self.deployment(0.3, &[]).into_iter().collect();
+        events.extend(self.deployment(0.3, &[]));
         events.push(Event::Begin(faults[0]));
         for _ in 0..self.pick(&[0, 0, 1, 1, 2]) {
             let harm = self.pick(&HARMS);
@@ -203,6 +234,7 @@ impl Iterator for Schedule {
             }
         }
         events.extend(self.deployment(0.6, &faults));
+        events.extend(self.launches(0.6, &faults));
         faults.shuffle(&mut self.rng);
         // As with systemd, a daemon starts before the engine of its host.
         faults.sort_by_key(|fault| fault.harm == Harm::EngineKill);
@@ -219,6 +251,10 @@ impl fmt::Display for Event {
             Self::Begin(fault) => write!(f, "begin {fault}"),
             Self::End(fault) => write!(f, "end {fault}"),
             Self::Deploy(host, deployment) => write!(f, "deploy {deployment:?} on h{}", host + 1),
+            Self::Launch(host, Launch::SameAs(other)) => {
+                write!(f, "deploy the project of h{} on h{}", other + 1, host + 1)
+            }
+            Self::Launch(host, launch) => write!(f, "deploy a {launch:?} project on h{}", host + 1),
             Self::Wait(duration) => write!(f, "wait {duration:?}"),
         }
     }

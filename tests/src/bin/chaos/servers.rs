@@ -18,8 +18,8 @@ use crate::app::{self, PAGE, PORT, SERVICES};
 use crate::record::{Kind, Record};
 
 /// Timeout for a DNS answer, a connection and the answer of a server.
-const TIMEOUT: Duration = Duration::from_millis(700);
-/// First byte of the addresses in the cluster's pool. Only the open network has such addresses.
+pub(crate) const TIMEOUT: Duration = Duration::from_millis(700);
+/// First byte of the addresses in the cluster's pool. Of the servers' networks, only the open one is there.
 const POOL: u8 = 10;
 
 /// Namespaces of the hosts. `None`: the host is off.

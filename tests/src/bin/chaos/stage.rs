@@ -9,13 +9,14 @@ use pontoon_tests::lab::{Clock, Cluster, Disk};
 use pontoon_tests::{elapse, wait_for};
 use serde_json::Value;
 
-use crate::app::{self, DECLARATIONS, NETWORK, SERVICES, VAULT};
+use crate::app::{self, DECLARATIONS, NETWORK, SERVICES};
 use crate::balancers::Balancer;
 use crate::databases::Databases;
 use crate::folders;
 use crate::policy::PolicyWatch;
+use crate::projects::Projects;
 use crate::record::{Kind, Record};
-use crate::schedule::{Deployment, Event, Fault, Harm, Takeover};
+use crate::schedule::{Deployment, Event, Fault, Harm, Launch, Takeover};
 use crate::servers::{self, Hosts};
 use crate::status::Writes;
 
@@ -40,6 +41,7 @@ pub(crate) struct Stage<'a> {
     record: &'a Record,
     balancers: Vec<Balancer>,
     databases: Arc<Databases>,
+    projects: Projects,
     faults: Vec<Fault>,
     hardware: &'a [Hardware],
 }
@@ -63,18 +65,15 @@ impl<'a> Stage<'a> {
             record,
             balancers: Vec::new(),
             databases,
+            projects: Projects::new(writes.len()),
             faults: Vec::new(),
             hardware,
         };
         for host in 0..writes.len() {
             let engine = stage.cluster.engine(host);
             record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
-            if host > 0 {
-                for network in [NETWORK, VAULT] {
-                    wait_for(network, RECOVERY, || engine.get(&format!("/networks/{network}")))?;
-                }
-            }
             stage.compose(host, "up -d")?;
+            stage.carry_out(Event::Launch(host, Launch::New))?;
         }
         wait_for("the application", RECOVERY, || stage.all_run().and_then(|()| servers::all_answer(hosts)))?;
         for declaration in DECLARATIONS {
@@ -145,6 +144,7 @@ impl<'a> Stage<'a> {
         match event {
             Event::Wait(duration) => elapse(duration),
             Event::Deploy(host, deployment) => self.redeploy(host, deployment),
+            Event::Launch(host, launch) => self.projects.launch(self.cluster, host, launch, self.record),
             Event::Begin(fault) | Event::End(fault) => {
                 self.record.changed();
                 if matches!(event, Event::Begin(_)) { self.begin(fault) } else { self.end(fault) }
@@ -271,6 +271,7 @@ impl<'a> Stage<'a> {
         record.judge(Kind::NoService, self.wait_for_balancers());
         record.judge(Kind::BlockedCall, self.wait_for_rules());
         record.judge(Kind::NoDatabase, self.databases.serves_all(RECOVERY));
+        self.projects.recover(self.cluster, RECOVERY, record);
         record.note(format!("  recovered after {:.1?}", healed.elapsed()));
         Ok(())
     }
@@ -286,7 +287,8 @@ impl<'a> Stage<'a> {
             }
         }
         (0..self.writes.len()).try_for_each(|host| {
-            wait_for("a new deployment", RECOVERY, || self.compose(host, "up -d --force-recreate"))
+            let deploy = || self.record.judge(Kind::Refusal, self.compose(host, "up -d --force-recreate"));
+            wait_for("a new deployment", RECOVERY, || deploy().context("Compose fails"))
         })
     }
 }
