@@ -331,6 +331,11 @@ impl Engine {
         }
     }
 
+    /// Inspects a network.
+    pub(super) async fn inspect_network(&self, id: &str) -> Result<listed::Network, EngineError> {
+        self.api.get(&format!("/networks/{}", encoded(id))).await.map_err(failed(format!("inspect network {id}")))
+    }
+
     /// Lists the networks for discovery, by id.
     pub(super) async fn describe_networks(&self) -> Result<BTreeMap<String, NetworkDescription>, EngineError> {
         let networks: Vec<NetworkDescription> = self.api.get("/networks").await.map_err(failed("list networks"))?;

@@ -12,6 +12,7 @@
 //! - `inventory`: the details of the containers that discovery serves
 //! - `scan`: the result of a scan; `inspections` is its cache of inspections
 //! - `context`: dependencies of the sync loop
+//! - `options`: a user's options for a network
 //! - `reconnection`: gives running containers other addresses
 //! - `rejoin`: takes the containers of an old host into a recovered cluster
 //! - `leave`: cleanup in the engine when the node leaves its cluster
@@ -54,6 +55,7 @@ mod leave;
 mod listed;
 mod mounts;
 mod network;
+mod options;
 mod plugin;
 mod ports;
 mod reconnection;

@@ -4,20 +4,18 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ipnet::IpNet;
-use pontoon_proto::ShellCommand;
-use pontoon_proto::value::{keyword, switch, trimmed};
+use pontoon_proto::value::keyword;
 use pontoon_rules::containers::table::Event;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, NewNetwork, PoolSource, is_handle};
 use pontoon_rules::engine::{
-    Creation, DISCOVER_OPTION, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_placeholder,
-    is_unused, original_prefixes, placeholder_of, survives_prune,
+    Creation, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_placeholder, is_unused,
+    original_prefixes, placeholder_of, survives_prune,
 };
 use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_store::model::declaration::DraftNetwork;
-use pontoon_store::model::discovery::parse_prefixes;
-use pontoon_store::model::id::{NetworkId, NodeId, Vni};
+use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, EngineSpec, Labels, Network};
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::wall_clock;
@@ -28,8 +26,9 @@ use tracing::{info, warn};
 use super::driver::{check_cluster, connected_socket, parse_address, parse_cidr};
 use super::engine::is_pruning;
 use super::ipam::{NAME_TIMEOUT, both_drivers, network_of_option};
+use super::options::{self, check_switches, option_text};
 use super::wire::{self, IpamData};
-use super::{CLUSTER_OPTION, DRIVER, DRIVER_MTU, NETWORK_OPTION};
+use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
@@ -49,8 +48,6 @@ const PRUNE_TIMEOUT: Duration = Duration::from_secs(2);
 const GENERIC: &str = "com.docker.network.generic";
 /// Option for the user's `--internal`.
 const INTERNAL: &str = "com.docker.network.internal";
-/// Names of the user's `-o` options. docs/labels.md lists them.
-const OPTIONS: [&str; 6] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast", DISCOVER_OPTION];
 
 /// Creates a network in the cluster, or adds an existing network of the cluster to the engine.
 pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork) -> Result<(), DaemonError> {
@@ -81,28 +78,6 @@ pub(super) async fn create_network(daemon: &Daemon, request: wire::CreateNetwork
 async fn record_created(member: &Member, request: &wire::CreateNetwork, new: NewNetwork) {
     let pools = request.subnets().flat_map(|data| parse_cidr(&data.pool)).collect();
     member.table().record_network(NetworkEvent::Created(request.network_id.clone(), pools, new)).await;
-}
-
-/// Returns an error if the options ask for encryption, multicast or discovery, and the existing network lacks the feature.
-fn check_switches(options: &Map<String, Value>, network: &Network) -> Result<(), DaemonError> {
-    if switch_of(options, "encrypted")? == Some(true) && !network.encrypted {
-        let message = format!("network {} is plain", network.name);
-        let encrypt = ShellCommand::new("pontoon network set").arg(&network.name).option("--encrypted", "on");
-        return Err(DaemonError::new(Reason::EncryptionRequired, message, format!("run {encrypt}")));
-    }
-
-    if switch_of(options, "multicast")? == Some(true) {
-        network.check_multicast()?;
-    }
-
-    let prefixes = prefixes_of(options)?;
-    if !prefixes.is_empty() && prefixes != network.discover {
-        let list = prefixes.join(",");
-        let message = format!("network {} does not have the discovery {list}", network.name);
-        let change = ShellCommand::new("pontoon network set").arg(&network.name).option("--discover", list);
-        return Err(DaemonError::new(Reason::InvalidLabel, message, format!("run {change}")));
-    }
-    Ok(())
 }
 
 /// Returns the network that this daemon is creating in the engine, if the request fits that network.
@@ -331,14 +306,8 @@ fn wanted_network(
     request: &wire::CreateNetwork,
     options: &Map<String, Value>,
 ) -> Result<CreateNetwork, DaemonError> {
-    check_option_names(options)?;
-
-    let vni = number_option(options, "vni")?;
+    let settings = options::settings(options)?;
     let subnets = request.subnets().map(wanted_subnet).collect::<Result<_, _>>()?;
-    let mtu = match number_option(options, "mtu")? {
-        Some(mtu) => Some(mtu),
-        None => number_option(options, DRIVER_MTU)?,
-    };
     let aux_addresses = request.subnets().flat_map(|data| &data.aux_addresses);
     let reservations = aux_addresses.map(|(name, address)| Ok((name.clone(), parse_address(&option_text(address))?)));
 
@@ -346,85 +315,18 @@ fn wanted_network(
         // The engine tells the name only after the creation. Until then, the network is provisional.
         name: Endpoint::short_id(&request.network_id),
         subnets,
-        mtu,
-        vni: vni.map(parse_vni).transpose()?,
         internal: is_internal(request),
-        encrypted: switch_of(options, "encrypted")?,
-        multicast: switch_of(options, "multicast")?.unwrap_or(false),
-        discover: prefixes_of(options)?,
         ipv6: !request.ipv6_data.is_empty(),
         no_ipv4: request.ipv4_data.is_empty(),
         reservations: reservations.collect::<Result<_, DaemonError>>()?,
         engine: Some(EngineRef { node: member.node(), id: request.network_id.clone() }),
-        ..CreateNetwork::default()
-    })
-}
-
-/// Returns an error for the first option that the driver does not have.
-fn check_option_names(options: &Map<String, Value>) -> Result<(), DaemonError> {
-    let Some(unknown) = options.keys().find(|name| !OPTIONS.contains(&name.as_str())) else { return Ok(()) };
-
-    let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-    let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, -o discover=PREFIX, or these keys in driver_opts";
-    Err(DaemonError::new(Reason::InvalidName, message, hint))
-}
-
-fn parse_vni(number: u32) -> Result<Vni, DaemonError> {
-    Vni::new(number).ok_or_else(|| {
-        let message = format!("{number} is not a valid VNI");
-        DaemonError::new(Reason::InvalidName, message, "use a number from 1 to 16777215")
+        ..settings
     })
 }
 
 fn wanted_subnet(data: &IpamData) -> Result<WantedSubnet, DaemonError> {
     let gateway = if data.gateway.is_empty() { None } else { Some(parse_address(&data.gateway)?) };
     Ok(WantedSubnet { cidr: parse_cidr(&data.pool)?, gateway, ip_range: None })
-}
-
-/// Returns an option as text. An engine can send the value as a JSON number.
-fn option_text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), str::to_owned)
-}
-
-/// Parses an option that is on or off. The option needs no value, as `encrypted` with Swarm.
-fn switch_of(options: &Map<String, Value>, name: &str) -> Result<Option<bool>, DaemonError> {
-    let Some(text) = options.get(name).map(option_text) else { return Ok(None) };
-    let value = if trimmed(&text).is_empty() { "on" } else { &text };
-
-    switch(value).map(Some).map_err(|_| {
-        let message = format!("the value {text:?} of the option {name} is neither true nor false");
-        DaemonError::new(Reason::InvalidName, message, format!("use true or false, as in -o {name}=false"))
-    })
-}
-
-/// Parses the label prefixes of the option `discover`. Empty if the option is missing or `off`.
-fn prefixes_of(options: &Map<String, Value>) -> Result<Vec<String>, DaemonError> {
-    let Some(text) = options.get(DISCOVER_OPTION).map(option_text) else { return Ok(Vec::new()) };
-
-    // Other options are on without a value, so an empty value must not silently mean off.
-    if trimmed(&text).is_empty() {
-        let message = format!("the option {DISCOVER_OPTION} has no value");
-        let hint =
-            "name the beginnings of the labels to share, as in -o discover=traefik.,caddy, or use -o discover=off";
-        return Err(DaemonError::new(Reason::InvalidLabel, message, hint));
-    }
-
-    parse_prefixes(&[text]).map_err(|refused| {
-        DaemonError::new(refused.reason, format!("option {DISCOVER_OPTION}: {}", refused.message), refused.hint)
-    })
-}
-
-/// Parses an option with a number; `None` if the option is missing or `auto`.
-fn number_option(options: &Map<String, Value>, name: &str) -> Result<Option<u32>, DaemonError> {
-    let Some(text) = options.get(name).map(option_text) else { return Ok(None) };
-    if keyword(&text) == "auto" {
-        return Ok(None);
-    }
-
-    trimmed(&text).parse().map(Some).map_err(|_| {
-        let message = format!("the value {text:?} of the option {name} is not a number");
-        DaemonError::new(Reason::InvalidName, message, "use a number")
-    })
 }
 
 /// Handles the removal of a network from the engine. The driver cannot prevent the removal.
@@ -598,34 +500,4 @@ async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<No
     let unused = applied.wait_for(|_| is_unused(&member.replica(), network));
     let has_become_unused = matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
     if has_become_unused { remove().await } else { Err(in_use) }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_option_discover_takes_prefixes_and_is_no_switch() {
-        let parse = |value: Value| prefixes_of(&Map::from_iter([(DISCOVER_OPTION.to_owned(), value)]));
-
-        assert_eq!(parse("Traefik., caddy".into()).unwrap(), ["caddy", "traefik."]);
-        for off in [prefixes_of(&Map::new()), parse("off".into()), parse(false.into())] {
-            assert!(off.unwrap().is_empty());
-        }
-
-        for (value, reason) in [("", "has no value"), ("true", "no switch"), ("traefik.*", "no wildcard")] {
-            let error = parse(value.into()).unwrap_err();
-            assert!(error.message.contains("option discover") && error.message.contains(reason), "{error:?}");
-            assert!(error.hint.contains("traefik."), "{error:?}");
-        }
-    }
-
-    #[test]
-    fn the_manual_lists_every_driver_option() {
-        let manual = include_str!("../../../docs/labels.md");
-        let rows = manual.lines().filter_map(|row| row.strip_prefix("| `")?.split_once("` | driver option |"));
-        let listed: Vec<&str> = rows.map(|(key, _)| key).collect();
-
-        assert_eq!(listed, OPTIONS);
-    }
 }

@@ -208,6 +208,7 @@ impl Passes<'_> {
 
             let mut problems =
                 Vec::from_iter(ensure_bridge(sync, self.engine, &observed.seen, &mut bridge_attempts).await);
+            networks::update_rows(sync, self.engine, &observed.seen).await;
             problems.extend(self.settle().await?);
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan).await;
@@ -252,12 +253,6 @@ impl Passes<'_> {
     /// Plans and executes steps until the engine needs no more. Returns the remaining problems.
     async fn settle(&mut self) -> Result<Vec<String>, SyncError> {
         let mut problems = Vec::new();
-
-        // A row must learn that the log has its network. After a later removal, the host would otherwise declare it again.
-        let table = self.sync.member.table();
-        if table.network_rows().has_new_networks() {
-            table.record_network(NetworkEvent::Viewed).await;
-        }
 
         for _ in 0..MAX_ROUNDS {
             let (NetworkPlan { due: planned, draft, .. }, last_full_scan) = self.plan();

@@ -1,11 +1,15 @@
 //! Steps of the sync loop that create, name and remove networks.
 
+use std::sync::atomic::Ordering;
+
+use ipnet::IpNet;
+use pontoon_proto::value::keyword;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::containers::table::Event;
-use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork};
+use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork, listed_subnets};
 use pontoon_rules::engine::{Removal, is_left_over, is_named_by_container, is_of_older_compose, is_unused};
 use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::Command;
+use pontoon_store::model::command::{Command, CreateNetwork};
 use pontoon_store::model::declaration::DraftNetwork;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
@@ -16,6 +20,7 @@ use super::{SyncError, recreation};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::{go_on_alone, report_made};
+use crate::docker::options;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::containers::removal;
 
@@ -139,6 +144,47 @@ pub(super) async fn name(
     discard(sync, engine, &new.id, &new.name, &why).await
 }
 
+/// Brings the rows of new networks up to date, before a plan.
+pub(super) async fn update_rows(sync: &EngineSync, engine: &Engine, seen: &SeenEngine) {
+    // A row must learn that the log has its network. After a later removal, the host would otherwise declare it again.
+    let table = sync.member.table();
+    if table.network_rows().has_new_networks() {
+        table.record_network(NetworkEvent::Viewed).await;
+    }
+
+    // An old host that joins a recovered cluster finds its networks in its old state.
+    if !table.exists() || sync.member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed) {
+        return;
+    }
+
+    for forgotten in table.networks(|rows, context| rows.forgotten(context, seen)) {
+        // The plan reports a network that stays outside the cluster.
+        let _ = repeat_creation(sync, engine, &forgotten).await;
+    }
+}
+
+/// Records the creation of a network again, with the settings that the engine has kept.
+async fn repeat_creation(sync: &EngineSync, engine: &Engine, listed: &SeenNetwork) -> Result<(), SyncError> {
+    // After a power cut, the replica can lack a network that the log has.
+    sync.facts.quorum.unless_lost(sync.member.refresh()).await?;
+    if sync.member.view().network_of_engine(sync.member.node(), &listed.id).is_some() {
+        return Ok(());
+    }
+
+    let pools: Vec<IpNet> = listed_subnets(listed).collect();
+    let given = listed.written.options.iter().map(|(name, value)| (keyword(name), value.as_str().into()));
+    let settings = CreateNetwork {
+        internal: engine.inspect_network(&listed.id).await?.internal,
+        ipv6: pools.iter().any(|pool| pool.addr().is_ipv6()),
+        no_ipv4: pools.iter().all(|pool| pool.addr().is_ipv6()),
+        ..options::settings(&given.collect())?
+    };
+
+    let new = NewNetwork::requested((&settings).into(), true);
+    sync.member.table().record_network(NetworkEvent::Created(listed.id.clone(), pools, new)).await;
+    Ok(())
+}
+
 /// Gives the table a network that the engine has created without a majority.
 pub(super) async fn declare(sync: &EngineSync, engine: &Engine, draft: DraftNetwork) -> Result<(), SyncError> {
     let name = draft.request.name.clone();
@@ -147,8 +193,6 @@ pub(super) async fn declare(sync: &EngineSync, engine: &Engine, draft: DraftNetw
 
     match sync.member.table().declare_network(draft).await {
         Err(DaemonError { kind: ErrorKind::Refused(_), message, hint, .. }) => {
-            // The row must not block the next draft if the engine keeps the network.
-            sync.member.table().record_network(NetworkEvent::Failed(id.clone())).await;
             discard(sync, engine, &id, &name, &format!("{message}; {hint}")).await
         }
         declared => Ok(declared?),

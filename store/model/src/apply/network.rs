@@ -15,7 +15,7 @@ use crate::command::{Action, Outcome, RemoveNetwork, highest};
 use crate::discovery::{LabelPrefixes, parse_prefixes};
 use crate::encryption::Encryption;
 use crate::id::{Epoch, NetworkId, NodeId, Vni};
-use crate::level::{DISCOVERY, ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, POLICIES, RISING_MTUS, SITES};
+use crate::level::{DECLARATIONS, DISCOVERY, ENCRYPTION, ENGINES, IPV6_ONLY, PATHS, POLICIES, RISING_MTUS, SITES};
 use crate::object::{Claim, EngineNetwork, Family, Labels, Lease, LeaseState, Network, Subnet};
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
@@ -402,6 +402,16 @@ impl Changing<'_> {
         Ok(())
     }
 
+    /// Returns a network for a message. No user knows the name of a provisional network.
+    pub(super) fn shown(&self, network: &Network) -> String {
+        let is_nameless = network.provisional && self.state.has_level(DECLARATIONS);
+
+        match network.engine.and_then(|node| self.state.nodes.get(&node)).filter(|_| is_nameless) {
+            Some(node) => format!("a network in Docker on node {}", node.name),
+            None => format!("network {}", network.name),
+        }
+    }
+
     /// Returns the network that the engine has already created under this id.
     pub(crate) fn made_already(&self, wanted: &CreateNetwork) -> Result<Option<Network>, Rejection> {
         let Some(EngineRef { node, id }) = &wanted.engine else { return Ok(None) };
@@ -431,7 +441,7 @@ impl Changing<'_> {
             return match self.state.networks.values().find(|network| network.vni == vni) {
                 Some(other) => Err(Rejection::new(
                     Reason::VniTaken,
-                    format!("{} cannot have VNI {vni}: network {} has it", wanted.shown(), other.name),
+                    format!("{} cannot have VNI {vni}: {} has it", wanted.shown(), self.shown(other)),
                     "use another VNI, or none to have one chosen",
                 )),
                 None => Ok(vni),

@@ -98,7 +98,7 @@ impl Changing<'_> {
             if let Some(taken) = other.subnets.iter().find(|subnet| overlap(subnet.cidr, cidr)) {
                 return Err(Rejection::new(
                     Reason::SubnetOverlap,
-                    format!("{cidr} of {} overlaps {} of network {}", wanted.shown(), taken.cidr, other.name),
+                    format!("{cidr} of {} overlaps {} of {}", wanted.shown(), taken.cidr, self.shown(other)),
                     "use another subnet, or none to have one chosen",
                 ));
             }

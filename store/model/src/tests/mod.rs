@@ -21,6 +21,7 @@ mod nodes;
 mod observers;
 mod policies;
 mod requests;
+mod reserves;
 mod services;
 mod tokens;
 mod voters;

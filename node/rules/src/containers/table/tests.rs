@@ -1,6 +1,7 @@
 //! The table against the real log, with stepped time.
 
 mod attached;
+mod drafts;
 mod former;
 mod takeovers;
 

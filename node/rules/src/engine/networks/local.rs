@@ -16,8 +16,8 @@ use pontoon_model::state::State;
 use super::row::RowPhase;
 use super::{NetworkAnswer, NetworkContext, NetworkTable, PoolSource};
 use crate::cluster::rejoin::check_protection;
-use crate::containers::seen::SeenNetwork;
-use crate::engine::named_networks;
+use crate::containers::seen::{SeenEngine, SeenNetwork};
+use crate::engine::{containers_on, named_networks};
 
 /// First address of the IPv4 handles. No host routes 240.0.0.0/5 (RFC 1112).
 const FIRST_V4: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
@@ -61,6 +61,25 @@ impl NetworkTable {
     /// Returns whether the host has all that a new network of the engine needs.
     pub fn may_become_draft(&self, context: NetworkContext<'_>, id: &str) -> bool {
         self.settings_of_draft(context, id).is_some()
+    }
+
+    /// Returns the networks with containers that the host has created without the log, and that no record explains: the
+    /// table was lost, or the cluster has removed the network while this host was silent.
+    pub fn forgotten(&self, context: NetworkContext<'_>, seen: &SeenEngine) -> Vec<SeenNetwork> {
+        let NetworkContext { view, me, .. } = context;
+        let is_forgotten = |listed: &&SeenNetwork| {
+            let Some(row) = self.rows.get(&listed.id).filter(|row| row.phase == RowPhase::Settled) else {
+                return false;
+            };
+
+            listed.made_for.is_none()
+                && view.network_of_engine(me, &listed.id).is_none()
+                && !row.pools.is_empty()
+                && row.pools.iter().all(|pool| view.is_free_in_reserve(me, *pool))
+                && !containers_on(seen, listed).is_empty()
+        };
+
+        seen.networks.iter().filter(is_forgotten).cloned().collect()
     }
 
     /// Returns the draft for a listed network that the host must declare itself.

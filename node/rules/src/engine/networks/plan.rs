@@ -27,7 +27,10 @@ pub struct NetworkPlan {
 impl NetworkTable {
     /// Plans the steps of the sync loop. `has_majority`: the log answers.
     pub fn plan(&self, context: NetworkContext<'_>, seen: &SeenEngine, has_majority: bool) -> NetworkPlan {
-        let draft = seen.networks.iter().find_map(|listed| self.draft(context, listed));
+        // A draft that the table refuses must not block the others.
+        let drafts = seen.networks.iter().filter_map(|listed| self.draft(context, listed));
+        let draft = drafts.min_by_key(|draft| context.view.check_draft(draft).is_err());
+
         let seen = self.corrected(context, seen);
         let mut due = plan(context.view, context.me, &seen);
         self.plan_replacements(context, &seen, has_majority, &mut due.orphans);

@@ -1,0 +1,172 @@
+//! Networks, services and ports that the second host creates while it is cut off.
+
+use pontoon_model::command::EngineRef;
+use pontoon_model::declaration::DraftNetwork;
+use pontoon_model::host_link::ReportPorts;
+use pontoon_model::object::EngineSpec;
+use pontoon_model::service::VirtualService;
+
+use super::*;
+use crate::features::services::{anticipate_ports, declarations};
+
+impl Site {
+    /// Returns a site whose network is the second host's draft `shop`.
+    fn with_draft() -> Self {
+        let mut site = Self::new(2, "10.0.0.0/24");
+        site.draft();
+        site
+    }
+
+    fn draft(&mut self) {
+        let node = self.nodes[1];
+        let request = CreateNetwork {
+            vni: self.world.state.reserve_vni(node),
+            engine: Some(EngineRef { node, id: "new".to_owned() }),
+            ..with_subnets("shop", &["10.208.0.0/24"])
+        };
+
+        let context = self.context(1, &self.world.state);
+        let id = self.tables[1].declare_network(context, DraftNetwork { request, written: EngineSpec::default() });
+        self.network = self.view_with_ports(1).networks[&id.unwrap()].clone();
+    }
+
+    fn view_with_ports(&self, host: usize) -> State {
+        let mut view = self.world.state.clone();
+        for report in self.tables[host].unreported(&self.world.state, self.nodes[host]) {
+            view.lay_over(&report);
+        }
+
+        anticipate_ports(&mut view, self.nodes[host]);
+        view
+    }
+
+    /// Runs a backend of the service `web` with a published port.
+    fn serve(&mut self, host: usize) -> Endpoint {
+        let id = self.run(host, "web").id;
+        let endpoint = self.tables[host].holdings[&self.network.id].row(id).unwrap().endpoint.clone();
+
+        let labels = [("pontoon.service", "web"), ("pontoon.publish", "8080:80")];
+        let labels = labels.map(|(key, value)| (key.to_owned(), value.to_owned()));
+        self.step(host, Event::Labelled(Workload::of(&endpoint, labels.into(), false)));
+        endpoint
+    }
+
+    fn service(&self, host: usize) -> VirtualService {
+        self.view_with_ports(host).service_named(self.network.id, "web").unwrap().clone()
+    }
+
+    /// Runs the leader's next commands for the labels.
+    fn lead(&mut self) {
+        for (command, _) in declarations(&self.world.state).commands {
+            self.world.ok(command);
+        }
+    }
+}
+
+#[test]
+fn the_log_takes_a_draft_with_the_addresses_that_its_host_uses() {
+    let mut site = Site::with_draft();
+    let web = site.serve(1);
+    let service = site.service(1);
+
+    let open = [service.published[0].port].into();
+    let ports = ReportPorts { network: web.network, node: web.node, ifname: "link".into(), open, taken: [].into() };
+    let context = Context { random: 999, ..site.context(1, &site.world.state) };
+    site.tables[1].declare_link(context, ports).unwrap();
+    let before = site.view_with_ports(1);
+    assert_eq!(before.check(), []);
+
+    assert_eq!(site.report(1), 2);
+    let log = &site.world.state;
+    assert_eq!(
+        log.networks[&web.network],
+        Network { draft: false, created: log.networks[&web.network].created, ..site.network.clone() }
+    );
+    assert_eq!(log.services[&(web.network, service.id)].addresses, service.addresses);
+    assert_eq!(log.endpoints[&web.id].addresses, web.addresses);
+    assert_eq!(log.host_links, before.host_links);
+    assert!(site.tables[1].holdings[&web.network].declaration().is_empty());
+}
+
+#[test]
+fn a_draft_keeps_its_containers_beside_a_namesake_until_it_becomes_the_copy() {
+    let mut site = Site::with_draft();
+    let web = site.serve(1);
+    let late = site.next_report(1).unwrap();
+    let namesake = site.world.network(named("shop"));
+
+    site.world.refused(Command::ReportContainers(late), Reason::NetworkNameTaken, &["shop"]);
+    assert_eq!(site.report(1), 0);
+    assert!(site.view_with_ports(1).endpoints.contains_key(&web.id));
+
+    let copy = EngineNetwork { network: namesake.id, node: web.node, id: "new".into(), containers: Vec::new() };
+    site.network = namesake;
+    site.step(1, Event::Copied(copy, BTreeSet::new()));
+    assert!(!site.view_with_ports(1).networks.contains_key(&web.network));
+}
+
+#[test]
+fn a_draft_leaves_the_view_when_the_log_gives_its_subnet_away() {
+    let mut site = Site::with_draft();
+    site.serve(1);
+    site.world.network(with_subnets("chosen", &["10.208.0.0/16"]));
+
+    assert_eq!(site.view_with_ports(1), site.world.state);
+    assert_eq!(site.report(1), 0);
+    assert!(!site.tables[1].holdings.contains_key(&site.network.id));
+}
+
+#[test]
+fn a_removed_draft_never_reaches_the_log() {
+    let mut site = Site::with_draft();
+    site.step(1, Event::Copied(EngineNetwork::removed(site.network.id, site.nodes[1]), BTreeSet::new()));
+
+    assert_eq!(site.report(1), 0);
+}
+
+#[test]
+fn a_service_from_both_sides_of_a_cut_keeps_both_addresses() {
+    let mut site = Site::new(2, "10.0.0.0/24");
+    site.serve(1);
+    site.step(1, Event::Shared);
+    let second = site.service(1).addresses;
+
+    site.serve(0);
+    site.report(0);
+    site.lead();
+    let first = site.service(0).addresses;
+
+    site.report(1);
+    assert_eq!(site.service(0).addresses, first);
+    assert_eq!(site.service(0).former_addresses, second);
+}
+
+#[test]
+fn the_label_of_another_host_opens_no_port_before_the_log() {
+    let mut site = Site::new(2, "10.0.0.0/24");
+    site.serve(0);
+    site.report(0);
+    site.lead();
+
+    assert_eq!(site.service(0).published.len(), 1);
+    assert_eq!(site.service(1).published, []);
+}
+
+#[test]
+fn a_renamed_project_gets_the_port_when_its_predecessor_is_gone() {
+    let mut site = Site::new(2, "10.0.0.0/24");
+    let old = site.serve(1);
+    site.report(1);
+    site.lead();
+    site.lead();
+
+    let old_network = site.network.clone();
+    site.draft();
+    let new = site.serve(1);
+    let holders = |site: &Site| Vec::from_iter(site.view_with_ports(1).published().map(|(service, _)| service.network));
+    assert_eq!(holders(&site), [old.network]);
+
+    site.network = old_network;
+    site.remove(1, &old);
+    assert_eq!(holders(&site), [new.network]);
+}
