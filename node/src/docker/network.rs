@@ -386,7 +386,10 @@ async fn remove_copy(daemon: &Daemon, member: &Member, id: &str) -> Result<Optio
         match daemon.engine.quorum.unless_lost(remove_from_cluster(daemon, member, &network, removal)).await {
             Ok(true) => return Ok(None),
             Ok(false) => {}
-            Err(error) if error.is_unwritten() && member.table().exists() => keep(member, &network, removal, &error),
+            Err(error) if error.is_unwritten() && member.table().exists() => {
+                keep(member, &network, removal, &error);
+                defer_down(member, &network, removal).await?;
+            }
             Err(error) => return Err(error),
         }
     } else {
@@ -435,6 +438,7 @@ async fn remove_from_cluster(
     let silent = silent_holders(member, &daemon.slot, network.id).await;
     if !silent.is_empty() && is_routine {
         info!(network = network.name, "a removed network stays, because a host that may use it does not answer");
+        defer_down(member, network, removal).await?;
         return Ok(false);
     }
 
@@ -467,6 +471,14 @@ async fn remove_from_cluster(
         Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),
         _ => Ok(true),
     }
+}
+
+/// Lets the sync loop repeat the removal of a `docker compose down`, when all hosts answer again.
+async fn defer_down(member: &Member, network: &Network, removal: Removal) -> Result<(), DaemonError> {
+    if is_of_compose(network) && removal == Removal::Named && member.table().exists() {
+        member.table().record(network.id, Event::Unwanted(true)).await?;
+    }
+    Ok(())
 }
 
 /// Tells why the cluster keeps a network that the engine has removed.

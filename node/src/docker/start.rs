@@ -6,7 +6,7 @@ use std::time::Duration;
 use pontoon_rules::containers::table::{Answer, Event, Request, Start};
 use pontoon_rules::engine::may_have_again;
 use pontoon_rules::features::preflight::check_port;
-use pontoon_store::model::block::GrantAddress;
+use pontoon_store::model::block::{Block, GrantAddress};
 use pontoon_store::model::command::{BLOCKS, Command, HoldAddress, Outcome, PlaceEndpoint};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, Family};
@@ -126,7 +126,8 @@ impl Starting<'_> {
         let is_due = || {
             let replica = member.replica();
             let gets_block = replica.has_level(BLOCKS) && replica.is_small() && replica.networks.contains_key(&network);
-            gets_block && replica.report_count(network, member.node()) == 0
+            let has_block = |block: &Block| block.reports > 0 || !block.without_engine;
+            gets_block && !replica.blocks.get(&(network, member.node())).is_some_and(has_block)
         };
 
         if connected_socket(daemon).is_some() && !daemon.engine.quorum.is_lost() {

@@ -6,6 +6,7 @@ mod orphans;
 mod recreation;
 mod sidecars;
 mod unconnected;
+mod unwanted;
 
 use std::convert::Infallible;
 use std::sync::atomic::Ordering;
@@ -145,6 +146,7 @@ async fn session(sync: &EngineSync, left: &mut Option<Unattended>) -> Result<Inf
         suspects: Suspects::default(),
         failed_steps: Backoff::new(RETRY_DELAY, SCAN_INTERVAL),
         withheld_until: None,
+        next_removal: None,
     };
 
     // The answer takes long while the engine starts containers, and only a missing bridge needs it.
@@ -190,6 +192,8 @@ struct Passes<'a> {
     failed_steps: Backoff<EngineStep>,
     /// Time at which the engine gets the next withheld network.
     withheld_until: Option<Instant>,
+    /// Time of the next attempt to remove an unwanted network.
+    next_removal: Option<Instant>,
 }
 
 impl Passes<'_> {
@@ -213,9 +217,11 @@ impl Passes<'_> {
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan).await;
 
-            if let Err(error) = networks::remove_unwanted(sync, &scan.observed.seen).await {
+            let needs_retry = unwanted::remove(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
                 problems.push(format!("cannot complete the removal of a network: {error}"));
-            }
+                false
+            });
+            self.next_removal = needs_retry.then(|| Instant::now() + RETRY_DELAY);
 
             let pause = if problems.is_empty() { Duration::ZERO } else { RETRY_DELAY };
             sync.task.end(if problems.is_empty() { Ok(()) } else { Err(SyncError::Problems(problems.join("; "))) });
@@ -245,6 +251,7 @@ impl Passes<'_> {
             self.orphans.retry_due(),
             bridge_attempts.and_then(Backoff::due),
             self.withheld_until,
+            self.next_removal,
         ];
 
         graces.into_iter().chain(delays).flatten().min()

@@ -14,8 +14,8 @@ use crate::command::{Action, CreateEndpoint, HoldAddress, Outcome, ReleaseAddres
 use crate::id::{NetworkId, NodeId};
 use crate::index::Index;
 use crate::kind::{Interest, Kind};
-use crate::level::{BLOCKS, OWNERS};
-use crate::object::{Endpoint, Labels, Network};
+use crate::level::{BLOCKS, DECLARATIONS, OWNERS};
+use crate::object::{Endpoint, Labels, Network, Node, NodeState};
 use crate::rejection::{Reason, Rejection};
 use crate::state::{ObjectKey, State};
 use crate::takeover::Takeover;
@@ -259,6 +259,27 @@ impl Action for RetireNetwork {
 }
 
 impl Changing<'_> {
+    /// Gives a block of an engine's new network to each ready host with an engine, in a small cluster. A host that knows
+    /// the name creates no draft, so it needs addresses even if the majority is lost before its first report.
+    pub(crate) fn give_first_blocks(&mut self, network: &Network) {
+        if !self.state.has_level(DECLARATIONS) || !self.state.is_small() {
+            return;
+        }
+
+        let is_due = |node: &&Node| {
+            node.state == NodeState::Ready
+                && node.engine.is_some()
+                && self.state.check_usable(network.id, node.id).is_ok()
+                && !self.state.blocks.contains_key(&(network.id, node.id))
+        };
+        for node in Vec::from_iter(self.state.nodes.values().filter(is_due).map(|node| node.id)) {
+            // Only a node with a block gets a share.
+            let empty = Block::empty(network.id, node);
+            self.put(empty.clone());
+            self.put(Block { addresses: self.state.refill(network, node).into_iter().collect(), ..empty });
+        }
+    }
+
     pub(crate) fn drop_blocks_of_node(&mut self, node: NodeId) {
         self.delete_all(|state| {
             state.index.blocks_of_node(node).map(|network| ObjectKey::Block(network, node)).collect()

@@ -17,7 +17,7 @@ use crate::name;
 use crate::object::{Endpoint, EngineSpec, Network};
 use crate::rejection::{Reason, Rejection};
 use crate::service::{MAX_SERVICES, VirtualService};
-use crate::state::{ObjectKey, State};
+use crate::state::State;
 
 /// Objects of one network that a node has created without the log.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -166,7 +166,8 @@ impl Changing<'_> {
             if let Some(text) = audit::describe("created", &Outcome::Network(network.clone())) {
                 self.add_to_audit(node, Origin::engine(), text);
             }
-            self.put_draft(node, draft, network);
+            self.put_draft(node, draft, network.clone());
+            self.give_first_blocks(&network);
         } else {
             self.network(id)?;
         }
@@ -201,10 +202,6 @@ impl Changing<'_> {
 
     /// Writes a new network with the block of its creator.
     fn put_draft(&mut self, node: NodeId, draft: &DraftNetwork, network: Network) {
-        // The majority was lost in the middle of the creation. The provisional network becomes a placeholder.
-        if let Ok(Some(provisional)) = self.made_already(&draft.request) {
-            self.delete(ObjectKey::EngineNetwork(provisional.id, node));
-        }
         draft.request.put(self, network.clone());
 
         let mut block = self.state.block(network.id, node);

@@ -296,7 +296,7 @@ impl Changing<'_> {
         }
         match &report.copy {
             Some(copy) if copy.is_removed() => self.delete(ObjectKey::EngineNetwork(report.network, report.node)),
-            Some(copy) => self.put(copy.clone()),
+            Some(copy) => self.put_copy(copy.clone()),
             None => {}
         }
         freed

@@ -130,7 +130,7 @@ pub enum Event {
     Removed(EndpointId),
     /// The engine has this copy of the network. A new copy comes with its [`Stock::handles`].
     Copied(EngineNetwork, BTreeSet<IpAddr>),
-    /// True: a user has removed the network, and only stopped containers keep it. False: that wish is over.
+    /// True: a user has removed the network, and only stopped containers or an outage keep it. False: that wish is over.
     Unwanted(bool),
     /// The log answers, so the node can return addresses.
     Returning,

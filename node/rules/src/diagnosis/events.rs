@@ -174,6 +174,17 @@ pub fn of_disk(node: &str, shortage: Option<String>) -> Event {
     Event { node: node.to_owned(), ..event }
 }
 
+/// Returns the event of a running container that must leave a draft.
+pub fn of_reconnection(node: &str, network: &str, container: &str) -> Event {
+    let text = format!(
+        "container {container} on {node} gets another address, because other hosts have created a network with the same \
+         name or subnet (network {network})"
+    );
+
+    let event = event("container", "reconnect", Level::Warning, text);
+    Event { node: node.to_owned(), network: network.to_owned(), container: container.to_owned(), ..event }
+}
+
 /// Returns the event of a tunnel that has changed to a relay, or to the direct path. `None`: a node was removed.
 pub fn of_route(state: &State, from: NodeId, to: NodeId, relay: Option<NodeId>) -> Option<Event> {
     let name = |id: NodeId| Some(state.nodes.get(&id)?.name.clone());

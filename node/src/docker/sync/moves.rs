@@ -5,9 +5,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
+use pontoon_rules::diagnosis::events::of_reconnection;
 use pontoon_rules::engine::Unconnected;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
+use tracing::info;
 
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
@@ -66,6 +68,16 @@ async fn destination(
 
 async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, containers: &[SeenContainer]) {
     let Some(name) = sync.member.view().networks.get(&network).map(|found| found.name.clone()) else { return };
+
+    let host = sync.member.view().nodes.get(&sync.member.node()).map(|node| node.name.clone()).unwrap_or_default();
+    for container in containers {
+        info!(
+            container = container.name,
+            network = name,
+            "connecting a container again, for an address of its network"
+        );
+        sync.member.events.add([of_reconnection(&host, &name, &container.name)]);
+    }
 
     let moved: Result<Vec<String>, MoveError> = async {
         let mut reconnection = Reconnection::open(engine, &name, file(sync, network));

@@ -5,9 +5,8 @@ use std::sync::atomic::Ordering;
 use ipnet::IpNet;
 use pontoon_proto::value::keyword;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
-use pontoon_rules::containers::table::Event;
 use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork, listed_subnets};
-use pontoon_rules::engine::{Removal, is_left_over, is_named_by_container, is_of_older_compose, is_unused};
+use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork};
 use pontoon_store::model::declaration::DraftNetwork;
@@ -22,7 +21,6 @@ use crate::docker::engine::{Engine, request};
 use crate::docker::network::{go_on_alone, report_made};
 use crate::docker::options;
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::containers::removal;
 
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
 pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
@@ -78,39 +76,6 @@ pub(super) async fn remove(sync: &EngineSync, engine: &Engine, id: &str, name: &
 
     if is_local {
         warn_removed(sync, name, "the cluster could not record a new network at that time; create the network again");
-    }
-    Ok(())
-}
-
-/// Completes the removals that only this host's stopped containers have prevented.
-pub(super) async fn remove_unwanted(sync: &EngineSync, seen: &SeenEngine) -> Result<(), DaemonError> {
-    let member = &sync.member;
-    let table = member.table().current();
-
-    for (&network, holding) in table.holdings.iter() {
-        if !holding.stock.is_unwanted {
-            continue;
-        }
-
-        // A container that has never run has no endpoint, and a new copy lists it only a moment later.
-        let is_named = member.view().networks.get(&network).is_some_and(|found| is_named_by_container(found, seen));
-        let is_due = !is_named && is_unused(&member.replica(), network);
-        if is_due {
-            sync.facts.quorum.unless_lost(member.refresh()).await?;
-            let silent = removal::silent_holders(member, &sync.slot, network).await;
-
-            match member.propose(removal::command(network, silent), Some(&Origin::engine())).await {
-                Err(error) if error.is(Reason::NetworkInUse) => {}
-                Err(error) if !error.is_not_found() => return Err(error),
-                // The network is gone.
-                _ => continue,
-            }
-        }
-
-        // The network has got another use since the user's command.
-        if is_due || !is_left_over(&member.view(), member.node(), network) {
-            member.table().record(network, Event::Unwanted(false)).await?;
-        }
     }
     Ok(())
 }

@@ -14,7 +14,7 @@ use pontoon_store::model::object::{EngineNetwork, Network};
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{SyncError, propose};
+use super::{SyncError, propose, unwanted};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::error::DaemonError;
@@ -87,6 +87,7 @@ async fn amend(
 ) -> Result<(), DaemonError> {
     let creation = Creation { request: &request.into(), labels: &new.labels, written: &new.written };
     let amendment = creation.amend(&sync.member.view(), existing)?;
+    unwanted::cancel(&sync.member, existing.id).await?;
 
     if let Some(change) = amendment.change {
         // Two versions of Compose write different labels. Such a difference must not keep a host from taking over.

@@ -25,7 +25,8 @@ impl Topic {
     fn of(event: &Event) -> Self {
         match (event.r#type.as_str(), event.action.as_str()) {
             ("repair" | "disk", _) | ("path", "down" | "up" | "relay" | "direct") | ("node", "start") => Self::Host,
-            ("container", "loop" | "fail") | ("address", "take" | "release" | "takeover" | "lost") => Self::Host,
+            ("container", "loop" | "fail" | "reconnect") => Self::Host,
+            ("address", "take" | "release" | "takeover" | "lost") => Self::Host,
             (kind, _) if Self::Nodes.types().contains(&kind) => Self::Nodes,
             _ => Self::Containers,
         }

@@ -13,13 +13,13 @@ use crate::codec::field::message;
 use crate::command::{Action, NameNetwork, Outcome, ReleaseAddress, ReleaseClaim, RemoveNetwork};
 use crate::container::HealthAndPorts;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::{AS_WRITTEN, ENGINES, HEALTH, SITES};
+use crate::level::{AS_WRITTEN, DECLARATIONS, ENGINES, HEALTH, SITES};
 use crate::object::{
     Claim, Endpoint, EngineContainer, EngineNetwork, Family, Lease, LeaseState, Network, Placement, Sandbox, Subnet,
 };
 use crate::pools::is_size;
 use crate::rejection::{Reason, Rejection};
-use crate::state::State;
+use crate::state::{ObjectKey, State};
 use crate::{audit, name};
 
 /// Maximum length of an id that an engine gives to an object, in bytes: engines use 64 hexadecimal digits.
@@ -142,6 +142,7 @@ impl Action for NameNetwork {
             ..network
         };
         change.put(network.clone());
+        change.give_first_blocks(&network);
         Ok(Outcome::Network(network))
     }
 }
@@ -163,7 +164,7 @@ impl Action for EngineNetwork {
 
         self.check(change, network)?;
         if change.state.engine_networks.get(&(self.network, node)) != Some(self) {
-            change.put(self.clone());
+            change.put_copy(self.clone());
             change.rename_stopped(self);
         }
         Ok(Outcome::Done)
@@ -180,7 +181,8 @@ impl EngineNetwork {
         }
 
         check_engine_id("network", &self.id)?;
-        if let Some(other) = change.state.network_of_engine(node, &self.id).filter(|other| other.id != self.network) {
+        let other = change.state.network_of_engine(node, &self.id).filter(|other| other.id != self.network);
+        if let Some(other) = other.filter(|other| !other.provisional || !change.state.has_level(DECLARATIONS)) {
             return Err(Rejection::new(
                 Reason::NetworkNameTaken,
                 format!("the engine's network {} is network {} already, not {}", self.id, other.name, network.name),
@@ -410,6 +412,16 @@ impl Action for PlaceEndpoint {
 }
 
 impl Changing<'_> {
+    /// Writes a network of an engine. If its creation has lost the majority halfway, the log has a provisional network
+    /// for it, which becomes a placeholder.
+    pub(crate) fn put_copy(&mut self, copy: EngineNetwork) {
+        let other = self.state.network_of_engine(copy.node, &copy.id).filter(|other| other.id != copy.network);
+        if let Some(provisional) = other.filter(|other| other.provisional) {
+            self.delete(ObjectKey::EngineNetwork(provisional.id, copy.node));
+        }
+        self.put(copy);
+    }
+
     /// Returns another endpoint of the engine that still has this name, renamed to its short engine id. An engine gives
     /// a name to one container at a time, so the other container was renamed or removed.
     fn former_holder(&self, endpoint: &Endpoint, name: &str) -> Option<Endpoint> {

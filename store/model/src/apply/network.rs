@@ -205,7 +205,7 @@ impl CreateNetwork {
     pub(crate) fn put(&self, change: &mut Changing<'_>, network: Network) {
         change.drop_claims(|claim| network.subnets.iter().any(|subnet| overlap(subnet.cidr, claim.cidr)));
         if let Some(EngineRef { node, id }) = self.engine.clone() {
-            change.put(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
+            change.put_copy(EngineNetwork { network: network.id, node, id, containers: Vec::new() });
         }
         for subnet in &network.subnets {
             change.reserve(network.id, subnet.gateway, Lease::GATEWAY, None);

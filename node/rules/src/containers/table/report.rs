@@ -31,7 +31,10 @@ impl Table {
         let mut reports = Vec::new();
         for (&network, holding) in &self.holdings {
             let report = holding.difference(replica, network, node, known.remove(&network).unwrap_or_default());
-            let has_network = replica.networks.contains_key(&network) || report.declaration.is_some();
+
+            // After a crash, the replica can be older than the name of a network, and so lack its policy.
+            let is_named = replica.networks.get(&network).is_some_and(|known| !known.provisional);
+            let has_network = is_named || report.declaration.is_some();
 
             if has_network && !report.is_empty() && !holding.is_reverted(report.base) {
                 reports.push(report);

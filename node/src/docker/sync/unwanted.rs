@@ -1,0 +1,112 @@
+//! Completes the removals of networks that this host's stopped containers, or an outage, have prevented.
+
+use pontoon_rules::containers::seen::SeenEngine;
+use pontoon_rules::containers::table::Event;
+use pontoon_rules::engine::{is_left_over, is_named_by_container, is_of_compose, is_unused};
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::Command;
+use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::object::{Network, NodeState};
+use pontoon_store::model::rejection::Reason;
+
+use crate::docker::context::EngineSync;
+use crate::error::DaemonError;
+use crate::member::Member;
+use crate::member::containers::removal;
+
+/// The state of a user's wish to remove a network.
+enum Progress {
+    /// The network is gone, or has got another use.
+    Over,
+    /// A change of the view or of the engine will tell when the removal is possible.
+    Waiting,
+    /// A host has not answered, although the leader hears it.
+    Unanswered,
+}
+
+/// Removes the unwanted networks that nothing keeps any more. Returns whether a retry is due.
+pub(super) async fn remove(sync: &EngineSync, seen: &SeenEngine) -> Result<bool, DaemonError> {
+    let member = &sync.member;
+    let table = member.table().current();
+    let mut needs_retry = false;
+
+    for (id, _) in table.holdings.iter().filter(|(_, holding)| holding.stock.is_unwanted) {
+        let Some(network) = member.view().networks.get(id).cloned() else { continue };
+        let progress = if is_of_compose(&network) {
+            after_outage(sync, &network, seen).await?
+        } else {
+            after_stopped_containers(sync, &network, seen).await?
+        };
+
+        match progress {
+            Progress::Over => cancel(member, *id).await?,
+            Progress::Waiting => {}
+            Progress::Unanswered => needs_retry = true,
+        }
+    }
+    Ok(needs_retry)
+}
+
+/// Forgets the wish to remove a network.
+pub(super) async fn cancel(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
+    if !member.table().current().holdings.get(&network).is_some_and(|holding| holding.stock.is_unwanted) {
+        return Ok(());
+    }
+
+    match member.table().record(network, Event::Unwanted(false)).await {
+        Err(error) if !error.is_not_found() => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Repeats the removal of a `docker compose down` once, when the log knows the containers of all hosts.
+async fn after_outage(sync: &EngineSync, network: &Network, seen: &SeenEngine) -> Result<Progress, DaemonError> {
+    let member = &sync.member;
+    if member.store().live_leader().is_none() || has_absent_holder(member, network.id) {
+        return Ok(Progress::Waiting);
+    }
+
+    if sync.facts.quorum.unless_lost(member.refresh()).await.is_err()
+        || !removal::silent_holders(member, &sync.slot, network.id).await.is_empty()
+    {
+        return Ok(Progress::Unanswered);
+    }
+
+    if is_named_by_container(network, seen) {
+        return Ok(Progress::Over);
+    }
+    propose(member, Command::RemoveNetwork { network: network.id }).await
+}
+
+fn has_absent_holder(member: &Member, network: NetworkId) -> bool {
+    let replica = member.replica();
+    let mut holders = replica.block_holders(network).filter_map(|node| replica.nodes.get(&node));
+
+    holders.any(|node| node.state != NodeState::Ready)
+}
+
+/// Removes a network with the last stopped container of this host.
+async fn after_stopped_containers(
+    sync: &EngineSync,
+    network: &Network,
+    seen: &SeenEngine,
+) -> Result<Progress, DaemonError> {
+    let member = &sync.member;
+
+    // A container that has never run has no endpoint, and a new copy lists it only a moment later.
+    if is_named_by_container(network, seen) || !is_unused(&member.replica(), network.id) {
+        let has_no_other_use = is_left_over(&member.view(), member.node(), network.id);
+        return Ok(if has_no_other_use { Progress::Waiting } else { Progress::Over });
+    }
+
+    sync.facts.quorum.unless_lost(member.refresh()).await?;
+    let silent = removal::silent_holders(member, &sync.slot, network.id).await;
+    propose(member, removal::command(network.id, silent)).await
+}
+
+async fn propose(member: &Member, removal: Command) -> Result<Progress, DaemonError> {
+    match member.propose(removal, Some(&Origin::engine())).await {
+        Err(error) if !error.is(Reason::NetworkInUse) && !error.is_not_found() => Err(error),
+        _ => Ok(Progress::Over),
+    }
+}
