@@ -32,6 +32,12 @@ pub(crate) enum Bug {
     RevertedTableTrusted,
     /// A switch to encrypted traffic skips a node, although no administrator has named the node
     SwitchTooEarly,
+    /// Each host takes the VNI of a draft from the reserve of the oldest host
+    ReserveShared,
+    /// A draft becomes the copy of its namesake, although only the draft enforces a policy
+    MoveLosesPolicy,
+    /// A pool means the network that has its subnet, although the engine keeps the pool for another network
+    FalsePoolTrusted,
 }
 
 impl Bug {

@@ -9,6 +9,7 @@ mod inspector;
 mod linear;
 mod memory;
 mod nemesis;
+mod networks;
 mod notes;
 mod run;
 mod secrets;
@@ -75,7 +76,12 @@ fn main() -> ExitCode {
         if seed > last {
             return;
         }
-        let report = run(plan(seed));
+
+        let mut report = run(plan(seed));
+        let of_networks = networks::run(seed, args.bug, args.seed.is_some());
+        report.counts.extend(of_networks.counts);
+        report.violations.extend(of_networks.violation);
+
         let mut results = results.lock();
         for (what, count) in report.counts {
             *results.0.entry(what).or_default() += count;
