@@ -498,7 +498,7 @@ fn the_engine_does_not_report_a_networks_name() -> Result<()> {
             plugin.request("NetworkDriver.CreateNetwork", &unnamed.create(&json!({})))?;
         }
         // No engine reports the network's name. The network is unusable, and the error gives the reason.
-        let words = ["name", "4 s", "pontoon status"];
+        let words = ["name", "6 s", "pontoon status"];
         plugin.refuses("IpamDriver.RequestAddress", &unnamed.address(""), &words)?;
         let endpoint = unnamed.create_endpoint("e1", "10.0.0.2/24");
         plugin.refuses("NetworkDriver.CreateEndpoint", &endpoint, &["aaaaaaaaaaaa", "name"])?;

@@ -179,7 +179,7 @@ fn of_reconciler(member: &Member) -> Vec<Finding> {
 
     let mut found = Vec::new();
     if status.first_pass_done {
-        let state = member.replica();
+        let state = member.view();
         let paths = data_paths(&state, member.node(), &status.facts, &status.fast_path_failures);
         found.extend(paths.map(doctor::data_path));
     }
@@ -222,7 +222,7 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     };
 
     let has_services = member.is_some_and(|member| {
-        let state = member.replica();
+        let state = member.view();
         !state.services.is_empty() || state.endpoints_of_node(member.node()).any(|own| !own.ports.is_empty())
     });
     let policy_test = member.and_then(policy_trial);
@@ -288,7 +288,7 @@ fn test_features(has_services: bool, policy_test: Option<FeatureTest>) -> Vec<Fe
 /// Returns the result of the reconcile loop's test of the rules, if the cluster needs these rules.
 fn policy_trial(member: &Member) -> Option<FeatureTest> {
     let error = member.reconciler.status().borrow().facts.unpoliced.clone();
-    let is_needed = member.replica().networks.values().any(pontoon_rules::features::policy::needs_rules);
+    let is_needed = member.view().networks.values().any(pontoon_rules::features::policy::needs_rules);
     is_needed.then_some(FeatureTest { feature: doctor::Feature::Policies, error })
 }
 

@@ -195,7 +195,7 @@ impl NetworkService for Networks {
         let write = async |deadline| {
             let network = objects::find_network(&member.replica(), &wanted)?.id;
             let silent = removal::silent_holders(&member, &self.0.slot, network).await;
-            member.propose_until(deadline, removal::command(network, silent), origin.as_ref()).await
+            removal::remove(&member, deadline, network, &silent, origin.as_ref()).await
         };
         let network = expect_network(member.write_named(&wanted, write).await?)?;
         Ok(Response::new(v1::RemoveNetworkResponse { network: Some((&network).into()) }))

@@ -13,6 +13,7 @@ use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::dataplane::observed::{ENGINE_NETWORK, HostFacts};
 use pontoon_rules::engine::networks::listed_subnets;
 use pontoon_rules::reconcile::scope::Mark;
+use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::HostRoute;
 use pontoon_store::model::state::State;
 use tokio::time::timeout;
@@ -54,7 +55,7 @@ pub(crate) fn describe(engine: &EngineFacts, member: &Member, facts: &mut HostFa
     let mut subnets = engine.foreign_subnets.lock().clone();
     let observed = engine.observed.lock().clone();
     if let Some(observed) = observed {
-        subnets.extend(of_earlier_clusters(&member.view(), &observed.seen));
+        subnets.extend(unknown_to_cluster(&member.view(), member.node(), &observed.seen));
     }
 
     // The subnet of a bridge is a route already.
@@ -71,11 +72,13 @@ fn of_other_drivers(networks: &[SeenNetwork]) -> BTreeSet<IpNet> {
     networks.iter().filter(|network| !network.ours).flat_map(listed_subnets).collect()
 }
 
-/// Returns the subnets of Pontoon's networks that the cluster lacks, and that stay because they have containers.
-fn of_earlier_clusters(state: &State, seen: &SeenEngine) -> BTreeSet<IpNet> {
+/// Returns the subnets of Pontoon's networks that the cluster lacks: false pools without a placeholder, and the networks
+/// of an earlier cluster that stay because they have containers.
+fn unknown_to_cluster(state: &State, me: NodeId, seen: &SeenEngine) -> BTreeSet<IpNet> {
     let attachments = seen.containers.iter().flat_map(|container| &container.attachments);
     let used: BTreeSet<&String> = attachments.map(|attachment| &attachment.network).collect();
 
-    let networks = seen.networks.iter().filter(|network| network.ours && used.contains(&network.id));
+    let stays = |id: &String| used.contains(id) || state.network_of_engine(me, id).is_some();
+    let networks = seen.networks.iter().filter(|network| network.ours && stays(&network.id));
     networks.flat_map(listed_subnets).filter(|subnet| state.network_with_subnet(*subnet).is_none()).collect()
 }

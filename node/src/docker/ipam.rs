@@ -30,6 +30,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::kernel::route_watch::RouteWatch;
 use crate::member::Member;
+use crate::member::containers::removal;
 use crate::member::monitors::report;
 
 /// Option with the purpose of a requested address.
@@ -131,6 +132,7 @@ async fn claim(daemon: &Daemon, member: &Member, wanted: ClaimSubnet) -> Result<
     // Report the current routes first. The engine would reject a subnet that overlaps a route, and request another
     // subnet.
     report_host(daemon, member).await?;
+    removal::wait_for_releases(member).await;
 
     let cidr = wanted.cidr;
     match member.propose(Command::ClaimSubnet(wanted), None).await {
@@ -311,7 +313,13 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
     }
 
     // No container gets an address before the name is final, because another network may get the name first.
-    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| meaning(&member, pool) != PoolMeaning::Unnamed)).await;
+    let is_decided = || match meaning(&member, pool) {
+        PoolMeaning::Unnamed => false,
+        // Only the sync loop brings a network back, and it needs the engine's API.
+        PoolMeaning::Returning => daemon.engine.version().is_empty(),
+        _ => true,
+    };
+    let _ = timeout(NAME_TIMEOUT, member.changes().wait_for(|_| is_decided())).await;
 
     match (meaning(&member, pool), wanted) {
         (PoolMeaning::Network(network), _) => {
@@ -324,10 +332,13 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
             Ok(address_in(subnet, address))
         }
         // The engine reserves an auxiliary address, or asks for that of `--ip`. The creation of an endpoint would fail.
-        (PoolMeaning::Offered | PoolMeaning::NotInCluster | PoolMeaning::Refused(_), Some(wanted)) => {
-            Ok(address_in(pool, wanted))
+        (
+            PoolMeaning::Offered | PoolMeaning::NotInCluster | PoolMeaning::Returning | PoolMeaning::Refused(_),
+            Some(wanted),
+        ) => Ok(address_in(pool, wanted)),
+        (PoolMeaning::Offered | PoolMeaning::Returning, None) if daemon.engine.version().is_empty() => {
+            Err(not_listed(pool))
         }
-        (PoolMeaning::Offered, None) if daemon.engine.version().is_empty() => Err(not_listed(pool)),
         (PoolMeaning::Unnamed, _) if daemon.engine.quorum.is_lost() || is_handle(pool) => Err(needs_majority()),
         (meaning, _) => Err(no_address(pool, meaning)),
     }
@@ -342,8 +353,8 @@ fn not_listed(pool: IpNet) -> DaemonError {
 
 /// Returns the error for a new network that the host cannot accept alone.
 fn needs_majority() -> DaemonError {
-    let message = "Docker has created this network without a majority, which new settings need, and a new name on a host \
-                   without a reserve of subnets";
+    let message = "Docker has created this network without a majority: either its settings differ from those in the cluster, \
+                   or this host has no reserve of subnets for a new name";
 
     // Compose would drop the aliases of containers that survive their network.
     let hint = "run docker compose down, or docker network rm; then create the network with its old name and settings, or \
@@ -367,7 +378,9 @@ fn no_address(pool: IpNet, meaning: PoolMeaning) -> DaemonError {
                 format!("the network with the subnet {pool} has the IPAM driver {DRIVER}, but another network driver");
             DaemonError::new(Reason::NetworkNotFound, message, both_drivers(""))
         }
-        PoolMeaning::Network(_) | PoolMeaning::NotInCluster | PoolMeaning::Unknown => no_pool(pool),
+        PoolMeaning::Network(_) | PoolMeaning::NotInCluster | PoolMeaning::Returning | PoolMeaning::Unknown => {
+            no_pool(pool)
+        }
     }
 }
 

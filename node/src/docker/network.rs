@@ -12,7 +12,6 @@ use pontoon_rules::engine::{
     original_prefixes, placeholder_of, survives_prune,
 };
 use pontoon_rules::features::preflight::check_encryption;
-use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_store::model::declaration::DraftNetwork;
 use pontoon_store::model::id::{NetworkId, NodeId};
@@ -184,8 +183,11 @@ fn check_local(member: &Member, settings: &CreateNetwork, wanted: &CreateNetwork
         return Ok(());
     }
 
-    let draft = DraftNetwork { request: wanted.clone(), written: EngineSpec::default() };
-    Ok(member.view().check_draft(&draft)?)
+    // The draft gets another subnet if the log has given its pool away.
+    match member.view().check_draft(&DraftNetwork { request: wanted.clone(), written: EngineSpec::default() }) {
+        Err(refusal) if refusal.reason != Reason::SubnetOverlap => Err(refusal.into()),
+        _ => Ok(()),
+    }
 }
 
 /// Lets the host finish a creation that has lost the majority. Returns false if the network needs the log.
@@ -496,8 +498,7 @@ fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { mess
 /// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
 /// still have to report their removal.
 async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<NodeId>) -> Result<(), DaemonError> {
-    let command = removal::command(network, silent);
-    let remove = async || member.propose(command.clone(), Some(&Origin::engine())).await.map(drop);
+    let remove = async || removal::remove_for_engine(member, network, &silent).await;
 
     let in_use = match remove().await {
         Err(error) if error.is(Reason::NetworkInUse) => error,

@@ -349,6 +349,11 @@ impl<'a> HostTable<'a> {
         decide(Context { replica, me: self.member.node, now: wall_clock(), random: rand::random(), has_absent_hosts })
     }
 
+    /// Waits until the replica outlasts a power cut. A log that hangs must stop no container.
+    async fn sync_replica(self) {
+        let _ = timeout(REPORT_TIMEOUT, self.member.store.sync_replica()).await;
+    }
+
     /// Applies `change` to a copy of the table. Writes a changed copy to disk, and then puts it into the view.
     async fn change<R>(self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
         let mut file = self.member.containers.file.clone().lock_owned().await;
@@ -358,6 +363,10 @@ impl<'a> HostTable<'a> {
         self.roles().mark(&mut new);
         if old.as_deref() == Some(&new) {
             return Ok(result);
+        }
+
+        if old.as_deref().is_some_and(|old| new.needs_synced_replica(old)) {
+            self.sync_replica().await;
         }
 
         self.note_displaced(old.as_deref(), &new);

@@ -228,7 +228,7 @@ impl Action for RecallAddress {
 pub struct RetireNetwork {
     /// Network.
     pub network: NetworkId,
-    /// Nodes with a block that have not confirmed their reports. The network's subnets and its VNI wait for these nodes.
+    /// Nodes with a block that may use the network unseen. The network's subnets and its VNI wait for these nodes.
     pub silent: BTreeSet<NodeId>,
 }
 

@@ -1,7 +1,8 @@
 //! Reserves: the subnets and VNIs that a host uses for new networks without a majority (docs/decisions/networks.md).
 //!
 //! A reserve follows from the pools and from the age of the host, so the log stores nothing. The reserves of two hosts
-//! never overlap. The log chooses from the bottom of a pool, and so reaches them only when three quarters are taken.
+//! overlap only if one host has missed a join or a removal. The log chooses from the bottom of a pool, and so reaches the
+//! reserves only when three quarters are taken.
 
 use std::collections::BTreeSet;
 

@@ -87,6 +87,16 @@ impl Store {
         self.jobs.lifecycle.recovered(deadline).await;
     }
 
+    /// Returns when a power cut can no longer take an applied entry from a member's replica. An observer has no log, and
+    /// returns at once.
+    pub fn sync_replica(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            if let Some(consensus) = self.jobs.local.consensus() {
+                consensus.sync_committed().await;
+            }
+        })
+    }
+
     /// Waits until this node must take another role. The node keeps its current role until the store is opened again.
     pub async fn other_role(&self) -> NextRole {
         self.jobs.role.other_role().await

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
+use tokio::sync::oneshot;
 use tokio_util::sync::CancellationToken;
 
 use super::LocalNode;
@@ -41,6 +42,15 @@ impl Consensus {
                 tracing::warn!("the leadership was not handed over in time");
             }
         })
+    }
+
+    /// Syncs the log with its latest record of the committed entry. A restart applies the entries up to there.
+    pub(super) async fn sync_committed(&self) {
+        let (sender, synced) = oneshot::channel();
+        self.wal.submit(Vec::new(), Some(Box::new(move |_| sender.send(()).unwrap_or(()))));
+
+        // The log reports its own failure.
+        let _ = synced.await;
     }
 
     /// Writes the confirmations of the peers to the data folder, if changed.

@@ -4,6 +4,7 @@
 
 mod shop;
 
+use std::fs;
 use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
@@ -13,8 +14,9 @@ use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::{Value, json};
 
-use super::restarts::{TWO, two_containers};
-use super::{CREATE, SOON, appears, disappears, on_engines, run_on};
+use super::restarts::{TWO, address, two_containers};
+use super::sync::deploy;
+use super::{CREATE, SOON, appears, disappears, on_engines, reaches, run_on};
 use crate::services::engines::{resolves, serve, serve_on};
 use crate::services::traffic::{Connections, PORT};
 use crate::services::{PUBLISHED, addresses, items, mentions, shows, wait_kernels};
@@ -95,11 +97,11 @@ fn agree_on(cluster: &Cluster, names: &[&str]) -> Result<()> {
     wait_kernels(cluster)
 }
 
-/// Waits until a host has one event `move` for each of these sorted containers, and for no others.
+/// Waits until a host has one event `reconnect` for each of these sorted containers, and for no others.
 fn have_moved(cluster: &Cluster, host: usize, containers: &[&str]) -> Result<()> {
     wait_for(&format!("the moves of {containers:?}"), SOON * 3, || {
         let answer = cluster.cli(host).run("events -f type=container")?;
-        let moves = items(&answer["events"]).filter(|event| event["action"] == "move");
+        let moves = items(&answer["events"]).filter(|event| event["action"] == "reconnect");
 
         let mut moved: Vec<&str> = moves.filter_map(|event| event["container"].as_str()).collect();
         moved.sort_unstable();
@@ -394,5 +396,50 @@ fn a_draft_whose_subnet_was_given_away_moves_before_release() -> Result<()> {
         shop.works_alone(cluster, &members)?;
         resolves(&members.web, "alias2", &members.app.addresses)?;
         entry(cluster, 0).leads_to(&["web2"])
+    })
+}
+
+#[test]
+fn a_draft_outlasts_the_loss_of_the_table_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.daemon(0).kill9()?;
+        cluster.engine(1).docker(&format!("{CREATE} --internal -o mtu=1400 app"))?;
+        run_on(cluster, 1, "app", "app1", "")?;
+        let before = address(cluster, 1, "app1")?;
+
+        cluster.daemon(1).kill9()?;
+        fs::remove_dir_all(cluster.daemon(1).data_dir().join("table"))?;
+        cluster.daemon(0).up()?;
+        cluster.daemon(1).up()?;
+
+        appears(cluster, 0, "app")?;
+        run_on(cluster, 0, "app", "app0", "")?;
+        reaches(cluster, 0, "app0", &before.to_string())?;
+
+        let network = inspect(cluster, 0, "app")?;
+        ensure!(network["internal"] == true && network["mtu"] == 1400, "{network}");
+        Ok(())
+    })
+}
+
+#[test]
+fn an_unreported_container_brings_a_removed_network_back_with_its_policy_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy(cluster, 0, "app", &json!([]))?;
+        appears(cluster, 1, "app")?;
+        cluster.engine(0).docker("rm -f app0")?;
+        cluster.cli(0).run("policy mode app enforce")?;
+
+        cluster.cut(1)?;
+        run_on(cluster, 1, "app", "app1", "-l pontoon.allow=any")?;
+        let before = address(cluster, 1, "app1")?;
+        wait_for("the removal", SOON, || cluster.cli(0).run("network rm app"))?;
+        disappears(cluster, 0, "app")?;
+
+        cluster.heal(1)?;
+        shows(cluster, 0, "network inspect app", |answer| answer["network"]["labels"]["pontoon.policy"] == "enforce")?;
+        appears(cluster, 0, "app")?;
+        run_on(cluster, 0, "app", "app0", "")?;
+        reaches(cluster, 0, "app0", &before.to_string())
     })
 }

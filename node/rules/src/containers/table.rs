@@ -210,6 +210,18 @@ impl Table {
         Ok(answer)
     }
 
+    /// Returns whether the replica must be on disk before this successor of a table. After a power cut, an older replica
+    /// would lack the settings for a new copy's containers, or would show the subnets of a forgotten draft as free.
+    pub fn needs_synced_replica(&self, old: &Self) -> bool {
+        self.holdings.iter().any(|(network, holding)| {
+            let before = old.holdings.get(network);
+            let old_copy = before.and_then(|before| before.copy.as_ref());
+
+            let has_new_copy = holding.copy.iter().any(|copy| old_copy.is_none_or(|old| old.id != copy.id));
+            has_new_copy || before.is_some_and(|before| before.declaration != holding.declaration)
+        })
+    }
+
     /// Returns the network whose copy has a pool with this first address.
     pub fn network_with_handle(&self, handle: IpAddr) -> Option<NetworkId> {
         self.holdings.iter().find(|(_, holding)| holding.stock.handles.contains(&handle)).map(|(id, _)| *id)

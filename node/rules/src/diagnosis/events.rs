@@ -174,11 +174,11 @@ pub fn of_disk(node: &str, shortage: Option<String>) -> Event {
     Event { node: node.to_owned(), ..event }
 }
 
-/// Returns the event of a running container that must leave a draft.
+/// Returns the event of a running container that cannot keep its address.
 pub fn of_reconnection(node: &str, network: &str, container: &str) -> Event {
     let text = format!(
-        "container {container} on {node} gets another address, because other hosts have created a network with the same \
-         name or subnet (network {network})"
+        "container {container} on {node} gets another address, because its network or its address had a conflict after an \
+         outage (network {network})"
     );
 
     let event = event("container", "reconnect", Level::Warning, text);

@@ -14,12 +14,14 @@
 //! - `request`: a user's settings for a new network
 //! - `pools`: the meaning of a pool
 //! - `local`: pools and new networks without a majority
+//! - `returns`: used networks that the cluster lacks
 //! - `plan`: the steps of the sync loop, with the facts of the rows
 
 mod local;
 mod plan;
 mod pools;
 mod request;
+mod returns;
 mod row;
 
 use std::collections::BTreeMap;
@@ -31,11 +33,12 @@ use pontoon_model::object::Network;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
-pub use self::local::{PoolRequest, can_move, is_handle};
+pub use self::local::{PoolRequest, can_move, is_handle, must_move};
 pub use self::plan::NetworkPlan;
 pub use self::pools::{PoolMeaning, listed_subnets};
 pub use self::request::NetworkRequest;
-pub use self::row::{NetworkRefusal, NetworkRow, NewNetwork, PoolSource};
+pub use self::returns::repeated_creation;
+pub use self::row::{NetworkRefusal, NetworkRow, NewNetwork, PoolSource, Protection};
 use self::row::{RowPhase, Vacancy};
 use super::Removal;
 use crate::containers::seen::SeenNetwork;
@@ -121,7 +124,7 @@ impl NetworkTable {
             NetworkEvent::Released(pool) => return self.release(pool),
             NetworkEvent::CopyRequested(network) => self.requested_copy = Some(network.into()),
             NetworkEvent::CopyAnswered(copy) => self.end_copy_request(copy.as_deref()),
-            NetworkEvent::Created(id, pools, new) => self.create(id, &pools, new),
+            NetworkEvent::Created(id, pools, new) => self.create(id, &pools, new, now),
             NetworkEvent::Unanswered(id) => self.change_new(&id, |new| new.is_local = true),
             NetworkEvent::Failed(id) => self.rows.retain(|key, row| *key != id || row.new_network().is_none()),
             NetworkEvent::Matched(id, network) => self.change_new(&id, |new| new.namesake = Some(network.0)),
@@ -164,6 +167,8 @@ impl NetworkTable {
         for (id, phase) in changed {
             self.change(&id, |row| row.phase = phase);
         }
+
+        self.rows.extend(self.updated_copies(context));
 
         // Only a list can tell that a live row has no network.
         self.rows.retain(|_, row| row.is_live() || !row.is_over(context.now));
@@ -217,18 +222,29 @@ impl NetworkTable {
     fn end_copy_request(&mut self, copy: Option<&str>) {
         self.requested_copy = None;
 
-        if let Some(id) = copy.filter(|id| self.new_network(id).is_some()) {
-            self.change(id, |row| row.phase = RowPhase::Settled);
-        }
+        let Some(id) = copy else { return };
+
+        self.change(id, |row| {
+            row.unused_since = None;
+            if row.new_network().is_some() {
+                row.phase = RowPhase::Settled;
+            }
+        });
     }
 
-    fn create(&mut self, id: String, pools: &[IpNet], new: NewNetwork) {
+    fn create(&mut self, id: String, pools: &[IpNet], new: NewNetwork, now: Timestamp) {
         for pool in pools {
             self.rows.remove(&pool.to_string());
         }
 
         if id.len() <= MAX_ID_BYTES {
-            self.rows.insert(id, NetworkRow::new(pools, RowPhase::New(Box::new(new))));
+            // A repeated creation has an earlier row.
+            let protection = self.protection(&id);
+            self.rows.insert(id.clone(), NetworkRow::new(pools, RowPhase::New(Box::new(new))));
+            self.change(&id, |row| {
+                row.protection = protection;
+                row.unused_since = Some(now.0);
+            });
         }
     }
 
@@ -329,9 +345,9 @@ impl NetworkTable {
         self.rows.get(id)?.new_network()
     }
 
-    /// Returns whether a row waits for the cluster.
-    pub fn has_new_networks(&self) -> bool {
-        self.rows.values().any(|row| row.new_network().is_some())
+    /// Returns whether [`NetworkEvent::Viewed`] can change a row.
+    pub fn awaits_view(&self, context: NetworkContext<'_>) -> bool {
+        self.rows.values().any(|row| row.new_network().is_some()) || !self.updated_copies(context).is_empty()
     }
 
     /// Returns whether the sync loop has yet to tell which network of the cluster a network of the engine is.

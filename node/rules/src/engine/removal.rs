@@ -1,7 +1,10 @@
 //! Networks that a user removes from one engine while other hosts need them.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pontoon_model::block::RetireNetwork;
+use pontoon_model::command::Command;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::owner::Owner;
@@ -77,4 +80,15 @@ pub fn survives_prune(state: &State, me: NodeId, network: &Network, now: Timesta
 pub fn is_named_by_container(network: &Network, seen: &SeenEngine) -> bool {
     let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
     attachments.any(|attachment| attachment.name == network.name)
+}
+
+/// Returns the command that removes a network, and keeps its subnets and its VNI until each host with a block knows that.
+pub fn removal_command(state: &State, network: NetworkId) -> Command {
+    let silent: BTreeSet<NodeId> = state.block_holders(network).collect();
+
+    if silent.is_empty() {
+        Command::RemoveNetwork { network }
+    } else {
+        Command::RetireNetwork(RetireNetwork { network, silent })
+    }
 }

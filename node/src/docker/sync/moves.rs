@@ -1,5 +1,5 @@
-//! Moves the running containers of a draft that has given way. Their network in the engine is now the copy of a network
-//! with other subnets.
+//! Moves the running containers whose network in the engine has become the copy of another network, as after a draft has
+//! given way.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -7,15 +7,15 @@ use std::path::PathBuf;
 use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
 use pontoon_rules::diagnosis::events::of_reconnection;
 use pontoon_rules::engine::Unconnected;
+use pontoon_rules::engine::networks::must_move;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::model::object::Network;
 use tracing::info;
 
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::docker::reconnection::{MoveError, Reconnection, loss};
 
-/// Moves the containers whose addresses their network does not have. `lost`: the engine's endpoints that the node lacks.
+/// Moves the containers that cannot keep their addresses. `lost`: the engine's endpoints that the node lacks.
 pub(super) async fn run(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, lost: &BTreeMap<String, Unconnected>) {
     if lost.is_empty() {
         return;
@@ -44,7 +44,7 @@ pub(super) async fn resume(sync: &EngineSync, engine: &Engine) {
     }
 }
 
-/// Returns the network of an attachment, if the container runs with an address outside its subnets.
+/// Returns the network of an attachment, if the container runs with an address that it cannot keep.
 async fn destination(
     sync: &EngineSync,
     engine: &Engine,
@@ -56,14 +56,16 @@ async fn destination(
         return None;
     }
 
-    let network = sync.member.view().network_of_engine(sync.member.node(), &attachment.network).cloned();
-    let Network { id, subnets, .. } = network?;
-
+    let network = sync.member.view().network_of_engine(sync.member.node(), &attachment.network).cloned()?;
     let found = engine.inspect(&container.id).await.ok()?.filter(|found| found.state.running)?;
     let mut endpoints = found.network_settings.networks.values().flatten();
     let addresses = endpoints.find(|settings| settings.endpoint_id == attachment.endpoint)?.addresses();
 
-    addresses.iter().any(|address| subnets.iter().all(|subnet| !subnet.cidr.contains(address))).then_some(id)
+    // Another task may have restored the endpoint during the inspection.
+    let view = sync.member.view();
+    let me = sync.member.node();
+    let is_lost = view.endpoint_of_engine(me, &attachment.endpoint).is_none();
+    (is_lost && addresses.iter().any(|address| must_move(&view, me, &network, *address))).then_some(network.id)
 }
 
 async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, containers: &[SeenContainer]) {

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use ipnet::IpNet;
 use pontoon_proto::value::keyword;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
-use pontoon_rules::engine::networks::{NetworkEvent, NewNetwork, listed_subnets};
+use pontoon_rules::engine::networks::{NetworkEvent, NetworkTable, NewNetwork, listed_subnets, repeated_creation};
 use pontoon_rules::engine::{Removal, is_of_older_compose};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork};
@@ -15,12 +15,13 @@ use pontoon_store::model::object::Network;
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{SyncError, recreation};
+use super::{SyncError, propose, recreation};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::{go_on_alone, report_made};
 use crate::docker::options;
 use crate::error::{DaemonError, ErrorKind};
+use crate::member::containers::removal;
 
 /// Creates a network of the cluster in the engine, and reports the engine's id of the network.
 pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network) -> Result<(), SyncError> {
@@ -113,7 +114,7 @@ pub(super) async fn name(
 pub(super) async fn update_rows(sync: &EngineSync, engine: &Engine, seen: &SeenEngine) {
     // A row must learn that the log has its network. After a later removal, the host would otherwise declare it again.
     let table = sync.member.table();
-    if table.network_rows().has_new_networks() {
+    if table.networks(NetworkTable::awaits_view) {
         table.record_network(NetworkEvent::Viewed).await;
     }
 
@@ -130,23 +131,36 @@ pub(super) async fn update_rows(sync: &EngineSync, engine: &Engine, seen: &SeenE
 
 /// Records the creation of a network again, with the settings that the engine has kept.
 async fn repeat_creation(sync: &EngineSync, engine: &Engine, listed: &SeenNetwork) -> Result<(), SyncError> {
-    // After a power cut, the replica can lack a network that the log has.
-    sync.facts.quorum.unless_lost(sync.member.refresh()).await?;
-    if sync.member.view().network_of_engine(sync.member.node(), &listed.id).is_some() {
-        return Ok(());
-    }
-
+    let member = &sync.member;
     let pools: Vec<IpNet> = listed_subnets(listed).collect();
     let given = listed.written.options.iter().map(|(name, value)| (keyword(name), value.as_str().into()));
+    let given = options::settings(&given.collect())?;
+    let was_encrypted = member.table().network_rows().protection(&listed.id).is_encrypted;
     let settings = CreateNetwork {
+        encrypted: was_encrypted.then_some(true).or(given.encrypted),
         internal: engine.inspect_network(&listed.id).await?.internal,
         ipv6: pools.iter().any(|pool| pool.addr().is_ipv6()),
         no_ipv4: pools.iter().all(|pool| pool.addr().is_ipv6()),
-        ..options::settings(&given.collect())?
+        ..given
     };
 
-    let new = NewNetwork::requested((&settings).into(), true);
-    sync.member.table().record_network(NetworkEvent::Created(listed.id.clone(), pools, new)).await;
+    let creation = member.table().networks(|_, context| repeated_creation(context, listed, settings.clone()));
+
+    // Without its old subnets, the network becomes a draft, or the copy of its namesake.
+    let mut is_in_log = false;
+    if let Some(creation) = creation {
+        removal::wait_for_releases(member).await;
+        is_in_log = propose(sync, Command::CreateNetwork(creation)).await.is_ok();
+    }
+
+    let new = NewNetwork::requested((&settings).into(), !is_in_log);
+    member.table().record_network(NetworkEvent::Created(listed.id.clone(), pools, new)).await;
+
+    member.warnings.add_past(format!(
+        "the cluster lacked network {}, which has containers on this host, so the network is back with the settings of its \
+         creation and with its protection; repeat other changes, or run docker compose down here",
+        listed.name
+    ));
     Ok(())
 }
 

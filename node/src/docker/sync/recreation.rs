@@ -65,7 +65,7 @@ pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &Eng
         && let Some(new) = seen.networks.iter().find(|listed| listed.id == copy.id)
         && let Some(request) = request_of(sync, new)
     {
-        if let Err(error) = amend(sync, &request.keeping_encryption_of(draft.as_ref()), new, &existing).await {
+        if let Err(error) = amend(sync, &request, new, &existing).await {
             return refuse(sync, new, existing.id, error).await;
         }
 
@@ -85,7 +85,8 @@ async fn amend(
     new: &SeenNetwork,
     existing: &Network,
 ) -> Result<(), DaemonError> {
-    let creation = Creation { request: &request.into(), labels: &new.labels, written: &new.written };
+    let labels = &sync.member.table().network_rows().wanted_labels(new);
+    let creation = Creation { request: &request.into(), labels, written: &new.written };
     let amendment = creation.amend(&sync.member.view(), existing)?;
     unwanted::cancel(&sync.member, existing.id).await?;
 
@@ -140,10 +141,11 @@ async fn complete_removal(sync: &EngineSync, network: NetworkId) -> bool {
     }
 
     let silent = removal::silent_holders(&sync.member, &sync.slot, network).await;
-    sync.member.propose(removal::command(network, silent), Some(&Origin::engine())).await.is_ok()
+    removal::remove_for_engine(&sync.member, network, &silent).await.is_ok()
 }
 
 /// Returns the settings that the engine has requested for a new network.
 fn request_of(sync: &EngineSync, new: &SeenNetwork) -> Option<NetworkRequest> {
-    sync.member.table().network_rows().new_network(&new.id)?.request().cloned()
+    let rows = sync.member.table().network_rows();
+    Some(rows.new_network(&new.id)?.request()?.clone().keeping(rows.protection(&new.id)))
 }

@@ -1,11 +1,11 @@
 //! Completes the removals of networks that this host's stopped containers, or an outage, have prevented.
 
+use std::collections::BTreeSet;
+
 use pontoon_rules::containers::seen::SeenEngine;
 use pontoon_rules::containers::table::Event;
 use pontoon_rules::engine::{is_left_over, is_named_by_container, is_of_compose, is_unused};
-use pontoon_store::model::admin::Origin;
-use pontoon_store::model::command::Command;
-use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Network, NodeState};
 use pontoon_store::model::rejection::Reason;
 
@@ -75,7 +75,7 @@ async fn after_outage(sync: &EngineSync, network: &Network, seen: &SeenEngine) -
     if is_named_by_container(network, seen) {
         return Ok(Progress::Over);
     }
-    propose(member, Command::RemoveNetwork { network: network.id }).await
+    propose(member, network.id, &BTreeSet::new()).await
 }
 
 fn has_absent_holder(member: &Member, network: NetworkId) -> bool {
@@ -101,11 +101,11 @@ async fn after_stopped_containers(
 
     sync.facts.quorum.unless_lost(member.refresh()).await?;
     let silent = removal::silent_holders(member, &sync.slot, network.id).await;
-    propose(member, removal::command(network.id, silent)).await
+    propose(member, network.id, &silent).await
 }
 
-async fn propose(member: &Member, removal: Command) -> Result<Progress, DaemonError> {
-    match member.propose(removal, Some(&Origin::engine())).await {
+async fn propose(member: &Member, network: NetworkId, silent: &BTreeSet<NodeId>) -> Result<Progress, DaemonError> {
+    match removal::remove_for_engine(member, network, silent).await {
         Err(error) if !error.is(Reason::NetworkInUse) && !error.is_not_found() => Err(error),
         _ => Ok(Progress::Over),
     }

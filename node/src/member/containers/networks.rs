@@ -34,6 +34,10 @@ impl HostTable<'_> {
             return answer;
         }
 
+        if new.needs_synced_replica(&file.networks()) {
+            self.sync_replica().await;
+        }
+
         // The thread also publishes the rows, so that a cancelled request cannot leave the memory behind the disk.
         let containers = self.member.containers.clone();
         let table = self.get();

@@ -1,30 +1,61 @@
-//! Before the removal of a network: the log must know the containers that the nodes have started there.
+//! The removal of a network. The log must know the containers that the nodes have started there.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures::future::join_all;
 use pontoon_proto::v1;
+use pontoon_rules::engine::removal_command;
 use pontoon_store::StoreSlot;
-use pontoon_store::model::block::RetireNetwork;
-use pontoon_store::model::command::Command;
+use pontoon_store::model::admin::Origin;
+use pontoon_store::model::command::Outcome;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::NodeState;
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::sharing::unreported;
 use crate::error::{DaemonError, ErrorKind};
-use crate::member::Member;
+use crate::member::{Member, WRITE_DEADLINE};
 
 /// Maximum time for a node to finish its report.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Returns the command that removes a network.
-pub(crate) fn command(network: NetworkId, silent: BTreeSet<NodeId>) -> Command {
-    if silent.is_empty() {
-        Command::RemoveNetwork { network }
-    } else {
-        Command::RetireNetwork(RetireNetwork { network, silent })
+/// Removes a network. A host can start a container until it learns of the removal, so the subnets and the VNI wait for
+/// each host with a block. Returns when the hosts outside `silent` have released them.
+pub(crate) async fn remove(
+    member: &Member,
+    end: Instant,
+    network: NetworkId,
+    silent: &BTreeSet<NodeId>,
+    origin: Option<&Origin>,
+) -> Result<Outcome, DaemonError> {
+    let command = removal_command(&member.replica(), network);
+    let outcome = member.propose_until(end, command, origin).await?;
+
+    let is_released = || member.replica().blocks_of(network).all(|block| silent.contains(&block.node));
+    let _ = timeout(REPORT_TIMEOUT, member.changes().wait_for(|_| is_released())).await;
+    Ok(outcome)
+}
+
+/// Removes a network for this host's engine, like [`remove`].
+pub(crate) async fn remove_for_engine(
+    member: &Member,
+    network: NetworkId,
+    silent: &BTreeSet<NodeId>,
+) -> Result<(), DaemonError> {
+    remove(member, Instant::now() + WRITE_DEADLINE, network, silent, Some(&Origin::engine())).await.map(drop)
+}
+
+/// Waits for the subnets that another host's removal is about to free. A project then gets its old subnet again.
+pub(crate) async fn wait_for_releases(member: &Member) {
+    let is_due = || {
+        let replica = member.replica();
+        let waiting = replica.blocks.values().filter(|block| block.removed.is_some());
+        waiting.filter_map(|block| replica.nodes.get(&block.node)).any(|node| node.state == NodeState::Ready)
+    };
+
+    if member.store().live_leader().is_some() {
+        let _ = timeout(REPORT_TIMEOUT, member.changes().wait_for(|_| !is_due())).await;
     }
 }
 

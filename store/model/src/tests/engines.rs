@@ -180,7 +180,8 @@ fn the_range_of_a_claim_is_the_networks() {
 
 #[test]
 fn a_container_of_an_engine_from_its_address_to_its_end() {
-    let (mut world, _) = World::with_network();
+    // With blocks from the creation on, a plain write would get no low address.
+    let mut world = World::with_network().0.at_level(crate::level::DECLARATIONS - 1);
     let network = world.made_by_engine(1, "abc", "db");
     let lease = world.held(1, &network, None, "");
     assert_eq!((lease.address, lease.state, lease.endpoint), (ip("10.0.1.2"), LeaseState::Pending, None));
@@ -257,7 +258,7 @@ fn containers_are_called_by_all_their_names_as_long_as_they_have_them() {
 
 #[test]
 fn a_restarted_engine_asks_again_and_takes_nobodys_address() {
-    let (mut world, _) = World::with_network();
+    let mut world = World::with_network().0.at_level(crate::level::DECLARATIONS - 1);
     let network = world.made_by_engine(1, "abc", "db");
     world.held(1, &network, None, "");
     let endpoint = world.endpoint(world.engine_endpoint(1, &network, "10.0.1.2", "e1"));

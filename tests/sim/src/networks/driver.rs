@@ -2,11 +2,12 @@
 
 use ipnet::IpNet;
 use pontoon_rules::engine::networks::{NetworkAnswer, NetworkEvent, NewNetwork, PoolMeaning, PoolRequest, PoolSource};
-use pontoon_rules::engine::{Creation, Removal, SeenNetwork, placeholder_of, survives_prune};
+use pontoon_rules::engine::{Creation, Removal, SeenNetwork, placeholder_of, removal_command, survives_prune};
 use pontoon_store::model::command::{ClaimSubnet, Command, CreateNetwork, EngineRef, Outcome, WantedSubnet};
 use pontoon_store::model::declaration::DraftNetwork;
 use pontoon_store::model::id::{NetworkId, Vni};
 use pontoon_store::model::object::{EngineSpec, Family, Labels, Network};
+use pontoon_store::model::rejection::Reason;
 
 use super::engine::pool_of;
 use super::host::{Failure, Host, Turn};
@@ -95,7 +96,10 @@ impl Turn<'_> {
             return Err(Failure::Unanswered);
         }
 
-        Ok(self.host.view().check_draft(&DraftNetwork { request: wanted.clone(), written: EngineSpec::default() })?)
+        match self.host.view().check_draft(&DraftNetwork { request: wanted.clone(), written: EngineSpec::default() }) {
+            Err(refusal) if refusal.reason != Reason::SubnetOverlap => Err(refusal.into()),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the network with a requested subnet or the requested VNI, if the engine lacks the network.
@@ -159,7 +163,7 @@ impl Turn<'_> {
         // The driver waits until the log knows that the containers are gone.
         self.sync();
         self.report();
-        self.propose(Command::RemoveNetwork { network: network.id }).is_ok()
+        self.propose(removal_command(&self.host.replica, network.id)).is_ok()
     }
 
     /// Returns whether another host has a block, and cannot confirm that the log has all its containers.

@@ -13,6 +13,8 @@ use pontoon_store::model::object::{EngineSpec, Labels, WrittenSubnet};
 pub(super) struct Engine {
     pub(super) networks: Vec<SeenNetwork>,
     pub(super) containers: Vec<Container>,
+    /// Network of a container that is created, and waits for its address.
+    pub(super) starting_on: Option<SeenNetwork>,
 }
 
 /// A running container.
@@ -50,7 +52,8 @@ impl Engine {
 
     /// Returns the lists of the engine's API.
     pub(super) fn list(&self) -> SeenEngine {
-        let containers = self.containers.iter().map(Container::listed).collect();
+        let containers =
+            self.containers.iter().map(Container::listed).chain(self.starting_on.iter().map(created_on)).collect();
         SeenEngine { networks: self.networks.clone(), containers, ..SeenEngine::default() }
     }
 }
@@ -77,4 +80,12 @@ pub(super) fn new_network(id: String, name: &str, labels: Labels, pool: IpNet) -
 
 pub(super) fn pool_of(network: &SeenNetwork) -> IpNet {
     listed_subnets(network).next().expect("`new_network` gives each network a pool")
+}
+
+/// Returns a container that has not run yet.
+fn created_on(network: &SeenNetwork) -> SeenContainer {
+    let attachment = SeenAttachment { network: network.id.clone(), name: network.name.clone(), ..Default::default() };
+    let id = "created".to_owned();
+
+    SeenContainer { name: id.clone(), id, idle: true, attachments: vec![attachment], ..SeenContainer::default() }
 }

@@ -146,6 +146,10 @@ impl Turn<'_> {
         let result = decide(&mut table, context);
 
         table.losses.drain(..).for_each(|loss| self.event(format_args!("{loss}")));
+        if table.needs_synced_replica(&self.host.table) {
+            self.host.synced = self.host.replica.applied_index;
+        }
+
         self.host.set_table(table);
         result
     }
@@ -153,7 +157,13 @@ impl Turn<'_> {
     /// Calls `decide` with the rows of the engine's networks.
     pub(super) fn with_rows<R>(&mut self, decide: impl FnOnce(&mut NetworkTable, NetworkContext<'_>) -> R) -> R {
         let view = &self.host.view();
-        decide(&mut self.host.rows, NetworkContext { view, me: self.host.node, now: self.world.now })
+        let before = self.host.rows.clone();
+        let result = decide(&mut self.host.rows, NetworkContext { view, me: self.host.node, now: self.world.now });
+
+        if self.host.rows.needs_synced_replica(&before) {
+            self.host.synced = self.host.replica.applied_index;
+        }
+        result
     }
 
     pub(super) fn record(&mut self, network: NetworkId, event: Event) -> Result<Answer, Failure> {
@@ -225,6 +235,9 @@ impl Turn<'_> {
         if index != self.host.replica.applied_index.0 {
             self.host.replica = self.world.history[index as usize].clone();
             self.host.view.take();
+
+            // Each change of the view wakes the sync loop.
+            self.record_network(NetworkEvent::Viewed);
         }
     }
 

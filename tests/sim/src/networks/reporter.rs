@@ -17,8 +17,9 @@ use super::host::{Failure, Turn};
 impl Turn<'_> {
     /// Makes one report on each network, and on each host link. The next call repeats a failed report.
     pub(super) fn report(&mut self) {
-        let copies = self.host.replica.engine_networks.keys().filter(|(_, node)| *node == self.host.node);
-        let mut networks: BTreeSet<NetworkId> = copies.map(|(network, _)| *network).collect();
+        let keys = self.host.replica.engine_networks.keys().chain(self.host.replica.blocks.keys());
+        let own = keys.filter(|(_, node)| *node == self.host.node);
+        let mut networks: BTreeSet<NetworkId> = own.map(|(network, _)| *network).collect();
         networks.extend(self.host.table.holdings.keys());
 
         for network in networks {
@@ -37,8 +38,9 @@ impl Turn<'_> {
     /// Reports the used pools that no network has, as in `docker/foreign.rs`. The log then chooses other subnets.
     pub(super) fn report_routes(&mut self) -> Result<(), Failure> {
         let view = self.host.view();
-        let used = self.host.engine.networks.iter().filter(|network| self.host.engine.is_used(network));
-        let pools = used.map(pool_of).filter(|pool| view.network_with_subnet(*pool).is_none());
+        let networks = self.host.engine.networks.iter();
+        let lasting = networks.filter(|own| self.host.engine.is_used(own) || self.host.network_of(&own.id).is_some());
+        let pools = lasting.map(pool_of).filter(|pool| view.network_with_subnet(*pool).is_none());
 
         let mut facts = report(self.host.node);
         facts.routes.extend(pools.map(|destination| HostRoute { destination, device: ENGINE_NETWORK.to_owned() }));

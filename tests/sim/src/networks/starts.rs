@@ -4,7 +4,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use pontoon_rules::containers::table::{Answer, Event, Request, Start};
-use pontoon_rules::engine::networks::PoolMeaning;
+use pontoon_rules::engine::networks::{PoolMeaning, must_move};
 use pontoon_rules::engine::{SeenNetwork, unconnected};
 use pontoon_store::model::block::{GrantAddress, RecallAddress};
 use pontoon_store::model::command::{Command, HoldAddress, PlaceEndpoint};
@@ -32,7 +32,9 @@ impl Turn<'_> {
         let has_block = |network| self.host.view().blocks.contains_key(&(network, self.host.node));
 
         if !self.host.network_of(&listed.id).is_some_and(|network| has_block(network.id)) {
+            self.host.engine.starting_on = Some(listed.clone());
             self.run_loops();
+            self.host.engine.starting_on = None;
         }
     }
 
@@ -126,7 +128,7 @@ impl Turn<'_> {
         let network = self.host.network_of(&container.network.id)?;
         let address = container.connection.address;
 
-        container.connection = if network.subnets[0].cidr.contains(&address) {
+        container.connection = if !must_move(&self.host.view(), self.host.node, &network, address) {
             self.acquire(network.id, Some(address)).ok()?;
             Connection { network: network.id, resolved: None, ..container.connection }
         } else {

@@ -3,7 +3,9 @@
 use std::collections::BTreeSet;
 
 use pontoon_rules::containers::table::Event;
-use pontoon_rules::engine::networks::{NetworkEvent, NetworkPlan, NetworkRefusal, NewNetwork, can_move};
+use pontoon_rules::engine::networks::{
+    NetworkEvent, NetworkPlan, NetworkRefusal, NewNetwork, can_move, repeated_creation,
+};
 use pontoon_rules::engine::{Creation, EngineStep, Orphan, Removal, SeenNetwork, gone};
 use pontoon_store::model::command::{Command, CreateNetwork};
 use pontoon_store::model::declaration::DraftNetwork;
@@ -50,15 +52,20 @@ impl Turn<'_> {
         let seen = self.host.engine.list();
 
         for listed in self.with_rows(|rows, context| rows.forgotten(context, &seen)) {
-            if self.refresh().is_ok() && self.host.network_of(&listed.id).is_none() {
-                let new = NewNetwork::requested((&CreateNetwork::default()).into(), true);
-                self.record_network(NetworkEvent::Created(listed.id.clone(), vec![pool_of(&listed)], new));
-            }
+            let creation = self.with_rows(|_, context| repeated_creation(context, &listed, CreateNetwork::default()));
+            self.report();
+            let is_in_log = creation.is_some_and(|creation| self.propose(Command::CreateNetwork(creation)).is_ok());
+
+            let new = NewNetwork::requested((&CreateNetwork::default()).into(), !is_in_log);
+            self.record_network(NetworkEvent::Created(listed.id.clone(), vec![pool_of(&listed)], new));
+            self.world.record.count("repeated creations");
         }
     }
 
     /// Begins a pass, which the daemon's restart ends after one step.
     pub(super) fn sync_one_step(&mut self) {
+        self.repeat_creations();
+
         let mut plan = self.plan();
         plan.due.steps.truncate(1);
         self.execute_plan(plan);
@@ -119,7 +126,8 @@ impl Turn<'_> {
 
     fn listed(&self, id: &str) -> Result<SeenNetwork, Failure> {
         let found = self.host.engine.networks.iter().find(|network| network.id == id);
-        found.cloned().ok_or_else(|| Failure::Driver(format!("the engine has no network {id}")))
+        let found = found.map(|own| SeenNetwork { labels: self.host.rows.wanted_labels(own), ..own.clone() });
+        found.ok_or_else(|| Failure::Driver(format!("the engine has no network {id}")))
     }
 
     fn declare(&mut self, mut draft: DraftNetwork) {

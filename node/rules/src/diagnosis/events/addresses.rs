@@ -19,6 +19,8 @@ pub(super) struct Run {
     pub(super) node: NodeId,
     pub(super) name: Box<str>,
     pub(super) addresses: Box<[IpAddr]>,
+    /// True if no other host has known of the run.
+    pub(super) is_on_draft: bool,
 }
 
 /// The runs that have ended without a successor, the oldest first.
@@ -38,7 +40,7 @@ impl EndedRuns {
     pub(super) fn take_predecessor(&mut self, new: &Run) -> Option<Run> {
         let is_namesake = |old: &Run| old.network == new.network && lasting_name(&old.name) == lasting_name(&new.name);
         let on_same_node = self.0.iter().rposition(|old| is_namesake(old) && old.node == new.node);
-        self.0.remove(on_same_node.or_else(|| self.0.iter().rposition(is_namesake))?)
+        self.0.remove(on_same_node.or_else(|| self.0.iter().rposition(|old| is_namesake(old) && !old.is_on_draft))?)
     }
 }
 

@@ -37,6 +37,7 @@ struct KnownContainer {
     health: Option<Health>,
     /// True if the container waits for a rival.
     waits: bool,
+    is_on_draft: bool,
     addresses: Box<[IpAddr]>,
     /// Hash of the engine's id of the endpoint. Each start has a new id.
     start: u64,
@@ -68,6 +69,8 @@ struct Report<'a> {
     hosts: &'a KnownHosts,
     /// Names of the networks that have just been removed.
     removed: BTreeMap<NetworkId, String>,
+    /// Drafts that have just given way to a network with their name. For users, nothing was removed.
+    merged: BTreeSet<NetworkId>,
     /// Networks that an observer has just entered or left. The containers of other nodes have not changed there.
     muted: BTreeSet<NetworkId>,
     events: &'a mut Vec<Event>,
@@ -88,7 +91,14 @@ impl KnownContainers {
         changed: &BTreeSet<ObjectKey>,
         events: &mut Vec<Event>,
     ) {
-        let report = &mut Report { now, hosts, removed: BTreeMap::new(), muted: BTreeSet::new(), events };
+        let report = &mut Report {
+            now,
+            hosts,
+            removed: BTreeMap::new(),
+            merged: BTreeSet::new(),
+            muted: BTreeSet::new(),
+            events,
+        };
         if now.observes && !changed.is_empty() {
             let before = mem::replace(&mut self.followed, now.state.networks_of_node(now.me));
             report.muted = &before ^ &self.followed;
@@ -133,9 +143,16 @@ impl KnownContainers {
             Some(network) => (self.networks.entry(id).or_insert(network.name.clone()), "create"),
             None => {
                 let Some(name) = self.networks.remove(&id) else { return };
+                if self.networks.values().any(|other| *other == name) {
+                    report.merged.insert(id);
+                }
                 (report.removed.entry(id).or_insert(name), "remove")
             }
         };
+
+        if report.merged.contains(&id) {
+            return;
+        }
 
         let event = event("network", action, Level::Ok, format!("network {name} was {action}d"));
         report.events.push(Event { network: name.clone(), ..event });
@@ -149,7 +166,9 @@ impl KnownContainers {
                 (name.clone(), "create")
             }
             None => {
-                let Some(known) = self.services.remove(&id) else { return };
+                let Some(known) = self.services.remove(&id).filter(|_| !report.merged.contains(&network)) else {
+                    return;
+                };
                 (known.name, "remove")
             }
         };
@@ -314,6 +333,7 @@ impl KnownContainer {
             node: endpoint.node,
             health,
             waits: single::waits(state, endpoint),
+            is_on_draft: state.networks.get(&endpoint.network).is_some_and(|network| network.draft),
             addresses: endpoint.addresses[..].into(),
             start,
         }
@@ -327,8 +347,8 @@ impl Report<'_> {
     }
 
     fn run(&self, container: &KnownContainer) -> Run {
-        let KnownContainer { name, network, node, addresses, .. } = container.clone();
-        Run { network: self.network(network), node, name, addresses }
+        let KnownContainer { name, network, node, addresses, is_on_draft, .. } = container.clone();
+        Run { network: self.network(network), node, name, addresses, is_on_draft }
     }
 
     fn container(&mut self, container: &KnownContainer, action: &str, level: Level, predicate: &str) {

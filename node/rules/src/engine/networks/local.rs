@@ -3,21 +3,21 @@
 //! The engine gets a subnet of the host's reserve. If the name turns out to be new, the subnet becomes that of a *draft*.
 //! Otherwise it is a false pool. A host without a reserve gives a *handle*: a subnet that can only be a false pool.
 
-use std::net::{Ipv4Addr, Ipv6Addr};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use pontoon_model::command::{CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_model::declaration::DraftNetwork;
 use pontoon_model::encryption::Transport;
-use pontoon_model::id::NetworkId;
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Family, Network};
 use pontoon_model::state::State;
 
 use super::row::RowPhase;
 use super::{NetworkAnswer, NetworkContext, NetworkTable, PoolSource};
 use crate::cluster::rejoin::check_protection;
-use crate::containers::seen::{SeenEngine, SeenNetwork};
-use crate::engine::{containers_on, named_networks};
+use crate::containers::seen::SeenNetwork;
+use crate::engine::named_networks;
 
 /// First address of the IPv4 handles. No host routes 240.0.0.0/5 (RFC 1112).
 const FIRST_V4: Ipv4Addr = Ipv4Addr::new(240, 0, 0, 0);
@@ -63,25 +63,6 @@ impl NetworkTable {
         self.settings_of_draft(context, id).is_some()
     }
 
-    /// Returns the networks with containers that the host has created without the log, and that no record explains: the
-    /// table was lost, or the cluster has removed the network while this host was silent.
-    pub fn forgotten(&self, context: NetworkContext<'_>, seen: &SeenEngine) -> Vec<SeenNetwork> {
-        let NetworkContext { view, me, .. } = context;
-        let is_forgotten = |listed: &&SeenNetwork| {
-            let Some(row) = self.rows.get(&listed.id).filter(|row| row.phase == RowPhase::Settled) else {
-                return false;
-            };
-
-            listed.made_for.is_none()
-                && view.network_of_engine(me, &listed.id).is_none()
-                && !row.pools.is_empty()
-                && row.pools.iter().all(|pool| view.is_free_in_reserve(me, *pool))
-                && !containers_on(seen, listed).is_empty()
-        };
-
-        seen.networks.iter().filter(is_forgotten).cloned().collect()
-    }
-
     /// Returns the draft for a listed network that the host must declare itself.
     pub(super) fn draft(&self, context: NetworkContext<'_>, listed: &SeenNetwork) -> Option<DraftNetwork> {
         if !self.new_network(&listed.id)?.is_local || context.view.network_named(&listed.name).is_some() {
@@ -89,7 +70,7 @@ impl NetworkTable {
         }
 
         let settings = self.settings_of_draft(context, &listed.id)?;
-        let request = CreateNetwork { name: listed.name.clone(), labels: listed.labels.clone(), ..settings };
+        let request = CreateNetwork { name: listed.name.clone(), labels: self.wanted_labels(listed), ..settings };
         Some(DraftNetwork { request, written: listed.written.clone() })
     }
 
@@ -136,6 +117,16 @@ pub fn can_move(view: &State, draft: &Network, namesake: NetworkId) -> bool {
         let is_encrypted = namesake.transports().sending == Transport::Encrypted;
         check_protection(draft, namesake).is_ok() && (is_encrypted || !draft.encrypted)
     })
+}
+
+/// Returns whether a running container without an endpoint needs a new address: its network has other subnets now, or
+/// this host has given the address away since the loss.
+pub fn must_move(view: &State, me: NodeId, network: &Network, address: IpAddr) -> bool {
+    let holder = view.endpoint_with_address(network.id, address);
+    let is_reused = holder.is_some_and(|holder| holder.node == me && holder.is_up());
+    let is_of_service = view.services_of(network.id).any(|service| service.all_addresses().any(|own| *own == address));
+
+    is_reused || is_of_service || network.subnets.iter().all(|subnet| !subnet.cidr.contains(&address))
 }
 
 fn handle(request: &PoolRequest) -> IpNet {

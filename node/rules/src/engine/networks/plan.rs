@@ -9,7 +9,7 @@ use pontoon_model::id::NetworkId;
 use pontoon_model::object::{EngineNetwork, Network};
 
 use super::row::{Vacancy, age};
-use super::{NetworkContext, NetworkTable};
+use super::{NetworkContext, NetworkTable, PoolSource};
 use crate::containers::seen::{SeenEngine, SeenNetwork};
 use crate::engine::{EnginePlan, EngineStep, Orphan, absence, is_of_older_compose, plan, withheld};
 
@@ -35,8 +35,22 @@ impl NetworkTable {
         let mut due = plan(context.view, context.me, &seen);
         self.plan_replacements(context, &seen, has_majority, &mut due.orphans);
 
+        // The periodic scan removes a lingering network that has got no container.
+        let lingering = Vec::from_iter(seen.networks.iter().filter(|listed| self.lingers(context, &listed.id)));
+        let is_in_the_way = |listed: &SeenNetwork, network: &Network| {
+            listed.name == network.name || network.subnets.iter().any(|subnet| self.is_pool_of(&listed.id, subnet.cidr))
+        };
+
         let mut delays = Vec::new();
         due.steps.retain(|step| match step {
+            EngineStep::Remove { id, .. } => lingering.iter().all(|listed| listed.id != *id),
+            EngineStep::Create(network) if lingering.iter().any(|listed| is_in_the_way(listed, network)) => false,
+            // A user's network is about to get this pool from the reserve.
+            EngineStep::Create(network)
+                if network.subnets.iter().any(|subnet| self.source_of(subnet.cidr) == PoolSource::Local) =>
+            {
+                false
+            }
             EngineStep::Create(network) => {
                 let delay = self.delay(context, network, &seen);
                 let problem = self.blocked_subnet(context, network, &seen);
@@ -74,7 +88,8 @@ impl NetworkTable {
         networks.retain(|listed| !is_misnamed(listed) && self.draft(context, listed).is_none());
         networks.retain(|listed| !self.is_removed(&listed.id) || has_containers(&listed.id));
 
-        for listed in &mut networks {
+        for listed in networks.iter_mut().filter(|listed| self.new_network(&listed.id).is_some()) {
+            listed.labels = self.wanted_labels(listed);
             if let Some(network) = self.new_network(&listed.id).and_then(|new| new.meant_for(view, &listed.name)) {
                 listed.made_for = Some(network);
                 listed.cluster = view.cluster.as_ref().map(|cluster| cluster.id);

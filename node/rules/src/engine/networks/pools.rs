@@ -24,6 +24,8 @@ pub enum PoolMeaning {
     Unnamed,
     /// The engine is about to create a network, or has created one with another network driver.
     Offered,
+    /// A network of Compose that the cluster has removed. A container brings the network back.
+    Returning,
     /// A network of the engine that the cluster does not have.
     NotInCluster,
     /// Nothing has the pool.
@@ -46,6 +48,10 @@ impl NetworkTable {
         // The log may have given the subnet of a lost draft to another network.
         if new_networks().any(|new| new.is_local() && new.original().is_none()) {
             return PoolMeaning::Unnamed;
+        }
+
+        if self.rows_with(pool).any(|(_, row)| row.may_return && row.phase == RowPhase::Settled) {
+            return PoolMeaning::Returning;
         }
 
         // The placeholder serves an engine that starts before its first list, after an upgrade or the loss of the table.

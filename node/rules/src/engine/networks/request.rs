@@ -6,6 +6,8 @@ use pontoon_model::id::Vni;
 use pontoon_model::object::Network;
 use serde::{Deserialize, Serialize};
 
+use super::Protection;
+
 /// The settings that a [`crate::engine::Creation`] compares with an existing network. The names of the fields are on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NetworkRequest {
@@ -27,10 +29,10 @@ impl NetworkRequest {
         self.subnets.is_empty() && self.vni.is_none()
     }
 
-    /// Asks for the encryption that a draft has got by the cluster's default.
+    /// Asks for the encryption that the network's containers have had.
     #[must_use]
-    pub fn keeping_encryption_of(self, draft: Option<&Network>) -> Self {
-        if draft.is_some_and(|draft| draft.encrypted) { Self { encrypted: Some(true), ..self } } else { self }
+    pub fn keeping(self, protection: Protection) -> Self {
+        if protection.is_encrypted { Self { encrypted: Some(true), ..self } } else { self }
     }
 
     /// Replaces a request whose row was lost. The subnets count as the user's, so that no given subnet is dropped in

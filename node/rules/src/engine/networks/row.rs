@@ -14,20 +14,22 @@ use serde::{Deserialize, Serialize};
 use super::NetworkRequest;
 use crate::engine::Removal;
 
-/// Every period after which a row ends.
+/// Every period that a row depends on.
 #[derive(Debug, Clone, Copy)]
 enum RowTimer {
     /// From the engine's request for a pool until the engine has given the network up.
     Pooled,
     /// From the end of a network until its last call to the driver, and the last list that has the network.
     Ended,
+    /// From a user's creation of a network until the deployment has created its first container.
+    Deploying,
 }
 
 impl RowTimer {
     fn is_over(self, since: u64, now: Timestamp) -> bool {
         let period = match self {
             Self::Pooled => Duration::from_secs(60),
-            Self::Ended => Duration::from_secs(20),
+            Self::Ended | Self::Deploying => Duration::from_secs(20),
         };
         age(since, now) >= period
     }
@@ -48,6 +50,25 @@ pub struct NetworkRow {
     pub(super) phase: RowPhase,
     /// Time of the first list without the network.
     pub(super) unlisted_since: Option<u64>,
+    /// True once the network has been the copy of a network of Compose. Another host's `down` can remove that network
+    /// just before this host's `up`.
+    #[serde(default)]
+    pub(super) may_return: bool,
+    /// Protection of the network whose copy this was last. The engine knows only the settings of the creation.
+    #[serde(default)]
+    pub(super) protection: Protection,
+    /// Time of a user's creation, until the network has a container.
+    #[serde(default)]
+    pub(super) unused_since: Option<u64>,
+}
+
+/// The settings that containers keep when their network in the cluster is replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Protection {
+    /// True if the policy is enforced.
+    pub is_enforced: bool,
+    /// True if the traffic is encrypted.
+    pub is_encrypted: bool,
 }
 
 /// The progress of a row.
@@ -204,7 +225,15 @@ impl Vacancy {
 
 impl NetworkRow {
     pub(super) fn new(pools: &[IpNet], phase: RowPhase) -> Arc<Self> {
-        Arc::new(Self { pools: pools.to_vec(), released: Vec::new(), phase, unlisted_since: None })
+        Arc::new(Self {
+            pools: pools.to_vec(),
+            released: Vec::new(),
+            phase,
+            unlisted_since: None,
+            may_return: false,
+            protection: Protection::default(),
+            unused_since: None,
+        })
     }
 
     /// Returns whether the engine has created the network, and has announced no removal.
@@ -214,6 +243,11 @@ impl NetworkRow {
 
     pub(super) fn new_network(&self) -> Option<&NewNetwork> {
         if let RowPhase::New(new) = &self.phase { Some(new) } else { None }
+    }
+
+    /// Returns whether a deployment has created the network, and is about to create a container there.
+    pub(super) fn expects_container(&self, now: Timestamp) -> bool {
+        self.is_live() && self.unused_since.is_some_and(|since| !RowTimer::Deploying.is_over(since, now))
     }
 
     pub(super) fn vacancy(&self) -> Option<&Vacancy> {
