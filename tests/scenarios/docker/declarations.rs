@@ -388,6 +388,7 @@ fn a_draft_whose_subnet_was_given_away_moves_before_release() -> Result<()> {
 
         cluster.drop_between(&[])?;
         have_moved(cluster, 1, &["app2", "web2"])?;
+        appears(cluster, 0, NETWORK)?;
         let new = subnets(cluster, 0, NETWORK)?;
         ensure!(new != drafted && subnets(cluster, 0, "other")? == drafted, "the project has {new:?}");
 
@@ -431,7 +432,7 @@ fn an_unreported_container_brings_a_removed_network_back_with_its_policy_before_
         cluster.cli(0).run("policy mode app enforce")?;
 
         cluster.cut(1)?;
-        run_on(cluster, 1, "app", "app1", "-l pontoon.allow=any")?;
+        run_on(cluster, 1, "app", "app1", "-l pontoon.allow=any:icmp")?;
         let before = address(cluster, 1, "app1")?;
         wait_for("the removal", SOON, || cluster.cli(0).run("network rm app"))?;
         disappears(cluster, 0, "app")?;

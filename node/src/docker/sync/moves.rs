@@ -71,22 +71,22 @@ async fn destination(
 async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, containers: &[SeenContainer]) {
     let Some(name) = sync.member.view().networks.get(&network).map(|found| found.name.clone()) else { return };
 
-    let host = sync.member.view().nodes.get(&sync.member.node()).map(|node| node.name.clone()).unwrap_or_default();
-    for container in containers {
-        info!(
-            container = container.name,
-            network = name,
-            "connecting a container again, for an address of its network"
-        );
-        sync.member.events.add([of_reconnection(&host, &name, &container.name)]);
-    }
-
     let moved: Result<Vec<String>, MoveError> = async {
         let mut reconnection = Reconnection::open(engine, &name, file(sync, network));
         reconnection.detach(containers).await?;
         reconnection.attach().await
     }
     .await;
+
+    let host = sync.member.view().nodes.get(&sync.member.node()).map(|node| node.name.clone()).unwrap_or_default();
+    for container in containers {
+        info!(
+            container = container.name,
+            network = name,
+            "a container was connected again, for an address of its network"
+        );
+        sync.member.events.add([of_reconnection(&host, &name, &container.name)]);
+    }
 
     for warning in moved.unwrap_or_else(|error| vec![loss(&name, &error.to_string())]) {
         sync.member.warnings.add_past(warning);

@@ -15,7 +15,7 @@ use pontoon_store::model::object::Network;
 use pontoon_store::model::rejection::Reason;
 use tracing::{info, warn};
 
-use super::{SyncError, propose, recreation};
+use super::{SyncError, recreation};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::{Engine, request};
 use crate::docker::network::{go_on_alone, report_made};
@@ -148,9 +148,9 @@ async fn repeat_creation(sync: &EngineSync, engine: &Engine, listed: &SeenNetwor
 
     // Without its old subnets, the network becomes a draft, or the copy of its namesake.
     let mut is_in_log = false;
-    if let Some(creation) = creation {
+    if let Some(creation) = creation.filter(|_| member.store().live_leader().is_some()) {
         removal::wait_for_releases(member).await;
-        is_in_log = propose(sync, Command::CreateNetwork(creation)).await.is_ok();
+        is_in_log = member.propose(Command::CreateNetwork(creation), None).await.is_ok();
     }
 
     let new = NewNetwork::requested((&settings).into(), !is_in_log);

@@ -51,7 +51,10 @@ pub(crate) async fn wait_for_releases(member: &Member) {
     let is_due = || {
         let replica = member.replica();
         let waiting = replica.blocks.values().filter(|block| block.removed.is_some());
-        waiting.filter_map(|block| replica.nodes.get(&block.node)).any(|node| node.state == NodeState::Ready)
+        let mut holders = waiting.filter_map(|block| replica.nodes.get(&block.node));
+
+        // Just after an outage, this node still counts as down.
+        holders.any(|node| node.state == NodeState::Ready || node.id == member.node())
     };
 
     if member.store().live_leader().is_some() {

@@ -50,7 +50,7 @@ impl Table {
         // The containers of a removed node keep their network until `pontoon leave`.
         if holding.is_known_to(context) {
             let Some(network) = replica.networks.get(&id).filter(|network| !network.provisional) else {
-                let why = "the network was removed; create the network and the container again";
+                let why = "the network was removed; unless it is back, create the network and the container again";
                 self.losses.extend(holding.rows().filter_map(|row| loss_warning(&row.endpoint, why)));
                 self.holdings.remove(&id);
                 return;
