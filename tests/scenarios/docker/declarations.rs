@@ -415,7 +415,7 @@ fn a_draft_outlasts_the_loss_of_the_table_before_release() -> Result<()> {
 
         appears(cluster, 0, "app")?;
         run_on(cluster, 0, "app", "app0", "")?;
-        reaches(cluster, 0, "app0", &before.to_string())?;
+        reaches(cluster, 0, "app0", before)?;
 
         let network = inspect(cluster, 0, "app")?;
         ensure!(network["internal"] == true && network["mtu"] == 1400, "{network}");
@@ -441,6 +441,6 @@ fn an_unreported_container_brings_a_removed_network_back_with_its_policy_before_
         shows(cluster, 0, "network inspect app", |answer| answer["network"]["labels"]["pontoon.policy"] == "enforce")?;
         appears(cluster, 0, "app")?;
         run_on(cluster, 0, "app", "app0", "")?;
-        reaches(cluster, 0, "app0", &before.to_string())
+        reaches(cluster, 0, "app0", before)
     })
 }
