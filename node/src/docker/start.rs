@@ -164,7 +164,9 @@ impl Starting<'_> {
             let own = state.reported_endpoints(self.network, member.node());
             own.filter(|own| own.owner() == Owner::Engine && own.is_up() && is_selected(own)).cloned().collect()
         };
-        if selected.is_empty() {
+
+        // No pass runs while the data folder may be an old copy.
+        if selected.is_empty() || member.store().may_be_older() {
             return Ok(());
         }
 

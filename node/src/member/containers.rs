@@ -310,6 +310,11 @@ impl<'a> HostTable<'a> {
     pub(crate) async fn record_stop(self, endpoint: &Endpoint) -> Result<(), DaemonError> {
         self.record(endpoint.network, Event::Stopped(endpoint.engine_id.clone().unwrap_or_default())).await?;
 
+        // No pass runs until a peer has confirmed the data folder, and a starting engine must not wait for that.
+        if self.member.store.may_be_older() {
+            return Ok(());
+        }
+
         let pass = self.member.reconciler.pass_for([endpoint.id]).await?;
         let Some(problem) = pass.not_removed.get(&endpoint.id) else { return Ok(()) };
         let message = format!("cannot remove the interface of endpoint {}: {problem}", endpoint.id);

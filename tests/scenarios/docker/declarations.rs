@@ -249,7 +249,7 @@ fn renamed_project(cluster: &mut Cluster) -> Result<()> {
 }
 
 #[test]
-fn a_renamed_project_takes_its_port_along() -> Result<()> {
+fn a_renamed_project_takes_its_port_along_before_release() -> Result<()> {
     on_engines(&TWO, renamed_project)
 }
 

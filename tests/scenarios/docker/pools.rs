@@ -156,6 +156,23 @@ fn a_host_from_a_snapshot_starts_the_containers_of_an_earlier_false_pool_before_
     })
 }
 
+/// The driver runs no pass until a peer has confirmed a copied data folder.
+#[test]
+fn docker_does_not_wait_for_a_daemon_with_a_copied_folder_and_no_peer_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy_on_both(cluster, "app", &json!([]))?;
+        placed(cluster, 2)?;
+
+        cluster.daemon(0).kill9()?;
+        boot_after(cluster, r#"mv "$1" "$1.lost"; cp -a "$1.lost" "$1""#)?;
+        let log = fs::read_to_string(cluster.engine(1).log())?;
+        ensure!(!log.contains("was not complete within"), "a call to the driver has timed out");
+
+        cluster.daemon(0).up()?;
+        reaches(cluster, 1, "app1", "app0")
+    })
+}
+
 #[test]
 fn the_first_deployment_on_a_reinstalled_host_keeps_its_network() -> Result<()> {
     on_engines(&TWO, |cluster| {
