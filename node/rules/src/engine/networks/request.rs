@@ -6,7 +6,14 @@ use pontoon_model::id::Vni;
 use pontoon_model::object::Network;
 use serde::{Deserialize, Serialize};
 
-use super::Protection;
+/// The settings that containers keep when their network in the cluster is replaced.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Protection {
+    /// True if the policy is enforced.
+    pub is_enforced: bool,
+    /// True if the traffic is encrypted.
+    pub is_encrypted: bool,
+}
 
 /// The settings that a [`crate::engine::Creation`] compares with an existing network. The names of the fields are on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,8 +6,8 @@ use pontoon_model::command::{CreateNetwork, EngineRef, WantedSubnet};
 use pontoon_model::object::{Endpoint, Labels, WrittenSubnet};
 use pontoon_model::policy::PolicyMode;
 
-use super::row::{Protection, RowPhase};
-use super::{NetworkContext, NetworkRow, NetworkTable, is_handle, listed_subnets};
+use super::row::RowPhase;
+use super::{NetworkContext, NetworkRow, NetworkTable, Protection, is_handle, listed_subnets};
 use crate::containers::seen::{SeenEngine, SeenNetwork};
 use crate::engine::{containers_on, is_of_compose, named_networks};
 

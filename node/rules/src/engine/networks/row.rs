@@ -11,7 +11,7 @@ use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use super::NetworkRequest;
+use super::{NetworkRequest, Protection};
 use crate::engine::Removal;
 
 /// Every period that a row depends on.
@@ -60,15 +60,6 @@ pub struct NetworkRow {
     /// Time of a user's creation, until the network has a container.
     #[serde(default)]
     pub(super) unused_since: Option<u64>,
-}
-
-/// The settings that containers keep when their network in the cluster is replaced.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Protection {
-    /// True if the policy is enforced.
-    pub is_enforced: bool,
-    /// True if the traffic is encrypted.
-    pub is_encrypted: bool,
 }
 
 /// The progress of a row.

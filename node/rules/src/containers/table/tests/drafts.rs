@@ -74,10 +74,10 @@ fn the_log_takes_a_draft_with_the_addresses_that_its_host_uses() {
     let context = Context { random: 999, ..site.context(1, &site.world.state) };
     site.tables[1].declare_link(context, ports).unwrap();
     let before = site.view_with_ports(1);
-    assert_eq!(before.check(), []);
 
     assert_eq!(site.report(1), 2);
     let log = &site.world.state;
+    assert_eq!(log.check(), []);
     assert_eq!(
         log.networks[&web.network],
         Network { draft: false, created: log.networks[&web.network].created, ..site.network.clone() }
