@@ -8,7 +8,7 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use parking_lot::Mutex;
-use pontoon_rules::features::dns::{Directory, addresses};
+use pontoon_rules::features::dns::{Directory, addresses, without_search_domain};
 use pontoon_store::model::object::{Endpoint, Family};
 use rand::seq::SliceRandom;
 
@@ -137,6 +137,21 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
     let is_internet = message.queries[0].query_class() == DNSClass::IN;
     let subject = subject(message.queries[0].name()).filter(|_| is_internet);
     Ok(Query { message, subject })
+}
+
+/// Parses a message that a container has sent to any name server. Returns `None` unless a stub resolver asks: updates,
+/// zone transfers and the queries of a recursive resolver are only for that server.
+pub(super) fn read_caught(message: &[u8]) -> Option<Query> {
+    let mut query = read(message).ok().filter(|query| query.message.metadata.recursion_desired)?;
+    let wanted = query.message.queries[0].query_type();
+
+    if let Some(name) = query.name().and_then(without_search_domain) {
+        query.redirect(name.to_owned());
+    } else if matches!(wanted, RecordType::DS | RecordType::DNSKEY | RecordType::NS | RecordType::SOA) {
+        // A container `app` must not hide the top-level domain from a validating forwarder.
+        query.subject = None;
+    }
+    Some(query)
 }
 
 /// Returns the records for a query; `None` if no container matches, so the query must be forwarded.

@@ -2,17 +2,21 @@
 //! daemon. The daemon answers from the view, and forwards other queries to Docker's resolver.
 //!
 //! - `answer`: parses queries and builds responses; `pontoon_rules::features::dns` finds the endpoints
-//! - `serve`: sockets of one container
+//! - `lookup`: finds the records for the queries of one container
+//! - `serve`: sockets of one container of Docker
+//! - `caught`: containers without Docker's resolver
 //! - `host`: sockets of an exposed host
 //! - `client`: resolves a name as a program in a container does
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `counts`: counters of queries and responses
 
 mod answer;
+pub(crate) mod caught;
 pub(crate) mod client;
 mod counts;
 mod forwarder;
 pub(crate) mod host;
+mod lookup;
 mod serve;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,6 +30,7 @@ use futures::future::join_all;
 use pontoon_rules::features::dns::{OwnFacts, namespaces};
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{self, sleep_until};
 use pontoon_store::tasks::Task;
@@ -38,6 +43,7 @@ use tracing::{debug, info, warn};
 pub(crate) use answer::TTL;
 pub(crate) use counts::Counts;
 
+use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
 use crate::member::Member;
 use crate::periodic::changed;
@@ -75,6 +81,7 @@ pub(crate) struct Resolver {
     recent_until: watch::Sender<Option<Instant>>,
     /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
     has_new_ports: AtomicBool,
+    catches: caught::Catches,
 }
 
 impl Resolver {
@@ -112,6 +119,17 @@ impl Resolver {
             sleep_until(Cadence::default().after(PAUSE_THRESHOLD / 2)).await;
         }
     }
+}
+
+/// Waits until the daemon answers the queries of a runtime's container, whose endpoint is in the view. Also succeeds if
+/// the kernel refuses the catch: the container then has only outside names, and the status shows the reason.
+pub(crate) async fn wait_served(names: &Resolver, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    if names.catches.wait_round().await {
+        return Ok(());
+    }
+
+    let message = format!("the names for container {} were not ready within {START_TIMEOUT:?}", endpoint.name);
+    Err(DaemonError::new(ErrorKind::Kernel, message, "see pontoon status, and start the container again"))
 }
 
 /// Calls `read` with the dead hosts and the ended endpoints, which the view lacks.

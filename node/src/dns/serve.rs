@@ -2,47 +2,39 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr, SocketAddrV4};
+use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use hickory_proto::rr::RData;
-use parking_lot::RwLock;
-use pontoon_rules::dataplane::object::Scope;
-use pontoon_rules::features::dns::{Directory, aliases, awaits_name, is_known};
-use pontoon_store::model::id::{EndpointId, ServiceId};
+use pontoon_rules::features::dns::{aliases, is_known};
+use pontoon_store::model::id::EndpointId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::answer::{Query, Reaction, RoundRobin, Transport, answer, failure, find, for_addresses, is_of_engine, read};
+use super::Resolver;
+use super::answer::{Query, Reaction, Transport, answer, failure, for_addresses, is_of_engine, read};
 use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
-use super::{Resolver, with_facts};
+use super::lookup::{ClientEndpoints, Lookups};
 use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
 use crate::periodic::changed;
-use crate::reconcile::DataPlaneStatus;
 
 /// Maximum length of a message, in bytes (RFC 1035, section 4.2.2). A datagram has the same limit.
-const MAX_MESSAGE_BYTES: usize = u16::MAX as usize;
+pub(super) const MAX_MESSAGE_BYTES: usize = u16::MAX as usize;
 /// Maximum number of connections per container.
-const MAX_CONNECTIONS: usize = 64;
+pub(super) const MAX_CONNECTIONS: usize = 64;
 /// Idle timeout of a TCP connection to a client or to Docker's resolver. RFC 7766, section 6.2.3, leaves the value to
 /// the server.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
+pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time to wait for the networks and links of a container that has just started. The engine reports them within
 /// 100 ms, but only after its own start.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
 /// Maximum time for Docker's resolver to answer from its own names. The answer takes less than a millisecond.
 const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(200);
-/// Maximum time to wait for the name of a starting container of another host. Clients repeat a query after 2 to 5 s.
-const NAME_TIMEOUT: Duration = Duration::from_millis(1500);
-/// Maximum time to wait for the service tables of a container. Some clients keep their first answer for ever.
-const TABLE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay after a failed accept, for example because of too many open files.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// Interval between the searches for forwarded queries that are older than [`QUERY_TIMEOUT`].
@@ -60,52 +52,10 @@ pub(super) struct ServedContainer {
 /// Shared state of the listeners of one container.
 #[derive(Debug)]
 struct ContainerDns {
-    member: Arc<Member>,
-    endpoints: RwLock<ClientEndpoints>,
-    round_robin: RoundRobin,
-    /// Permit for a lookup. A single permit keeps one container from using more than one core.
-    lookup_permit: Semaphore,
-    names: Arc<Resolver>,
+    lookups: Lookups,
     udp: UdpSocket,
     forwarder: Forwarder,
     resolver: Arc<ResolverAccess>,
-}
-
-/// Endpoints of a container.
-#[derive(Debug, Clone)]
-struct ClientEndpoints {
-    ids: BTreeSet<EndpointId>,
-    /// Time of the latest change of `ids`.
-    changed: Instant,
-}
-
-/// Result of the lookup of a query.
-struct NameLookup {
-    /// Records of the response; `None` if the query must be forwarded.
-    records: Option<Vec<RData>>,
-    /// Service whose address the query asks for.
-    service: Option<QueriedService>,
-    /// True if the engine has reported the container with its present endpoints.
-    is_client_known: bool,
-    /// True if a container with the name waits for a rival. Docker's resolver would answer with that container.
-    has_waiting: bool,
-}
-
-/// Service that a container asks for.
-#[derive(Clone, Copy)]
-struct QueriedService {
-    id: ServiceId,
-    /// Endpoint of the container on the network of the service.
-    client: EndpointId,
-}
-
-impl QueriedService {
-    /// Returns whether the reconcile loop has written the service into the tables of the client.
-    fn is_translated(self, status: &DataPlaneStatus) -> bool {
-        // A drawn id tells no time. Such a service enters the tables before its first backend runs.
-        let has_service = self.id.is_drawn() || status.reconciled_index >= self.id.index();
-        has_service && status.clients.contains(&self.client)
-    }
 }
 
 impl ServedContainer {
@@ -119,11 +69,7 @@ impl ServedContainer {
         let Redirection { udp, tcp, forwarder, resolver, program } = redirection;
         let tcp = TcpListener::from_std(tcp)?;
         let dns = Arc::new(ContainerDns {
-            member,
-            endpoints: RwLock::new(ClientEndpoints { ids: endpoints, changed: Instant::now() }),
-            round_robin: RoundRobin::default(),
-            lookup_permit: Semaphore::new(1),
-            names,
+            lookups: Lookups::new(member, names, endpoints),
             udp: UdpSocket::from_std(udp)?,
             forwarder: Forwarder::new(UdpSocket::from_std(forwarder)?),
             resolver: Arc::new(resolver),
@@ -139,9 +85,7 @@ impl ServedContainer {
 
     /// Replaces the endpoints of the container.
     pub(super) fn set_endpoints(&self, endpoints: &BTreeSet<EndpointId>) {
-        if self.dns.endpoints.read().ids != *endpoints {
-            *self.dns.endpoints.write() = ClientEndpoints { ids: endpoints.clone(), changed: Instant::now() };
-        }
+        self.dns.lookups.set_endpoints(endpoints);
     }
 
     /// Returns a weak handle for checking that the container still exists.
@@ -153,27 +97,25 @@ impl ServedContainer {
 impl ContainerDns {
     /// Returns the reaction to a message; `None` if the query must be forwarded.
     async fn respond(&self, message: &[u8], transport: Transport) -> Option<Reaction> {
-        let _permit = self.lookup_permit.acquire().await.ok()?;
+        let _permit = self.lookups.permit.acquire().await.ok()?;
         let mut query = match read(message) {
             Ok(query) => query,
             Err(reaction) => return Some(reaction),
         };
 
-        self.names.wait_recent().await;
-        let ClientEndpoints { ids: endpoints, changed: since } = self.endpoints.read().clone();
-        if let Some(address) = query.address() {
-            self.wait_named(&endpoints, address).await;
-        }
-        let mut lookup = self.look_up(&query, &endpoints);
+        self.lookups.names.wait_recent().await;
+        let ClientEndpoints { ids: endpoints, changed: since } = self.lookups.endpoints();
+        self.lookups.wait_named(&query, &endpoints).await;
+        let mut lookup = self.lookups.look_up(&query, &endpoints);
 
         if !lookup.is_client_known
             && let Some(name) = query.name()
         {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
-            let has_network = || aliases(&self.member.view(), &endpoints, name).len() > endpoints.len();
+            let has_network = || aliases(&self.lookups.member.view(), &endpoints, name).len() > endpoints.len();
             if lookup.records.is_some() || !name.contains('.') || has_network() {
                 let _ = timeout_at(since + REPORT_TIMEOUT, self.wait_known(&endpoints)).await;
-                lookup = self.look_up(&query, &endpoints);
+                lookup = self.lookups.look_up(&query, &endpoints);
             }
 
             // The container may have links, or a network of its own with the name.
@@ -183,26 +125,19 @@ impl ContainerDns {
             }
         }
 
-        // Without translation, the address of the service leads nowhere. Answer with the addresses of the backends.
-        if let Some(service) = lookup.service
-            && !self.wait_translated(service).await
-        {
-            query.redirect(format!("tasks.{}", query.name().unwrap_or_default()));
-            lookup = self.look_up(&query, &endpoints);
-        }
-
-        lookup.records.map(|records| answer(&query, transport, records))
+        let records = self.lookups.usable_records(lookup, &mut query, &endpoints).await?;
+        Some(answer(&query, transport, records))
     }
 
     /// Waits until the rows and the details have the container with these endpoints.
     async fn wait_known(&self, endpoints: &BTreeSet<EndpointId>) {
-        let mut rows = self.member.changes();
-        let mut details = self.member.local_endpoints.details.subscribe();
+        let mut rows = self.lookups.member.changes();
+        let mut details = self.lookups.member.local_endpoints.details.subscribe();
 
         loop {
             rows.borrow_and_update();
             let latest = details.borrow_and_update().clone();
-            if is_known(&self.member.view(), &latest, endpoints) {
+            if is_known(&self.lookups.member.view(), &latest, endpoints) {
                 return;
             }
 
@@ -212,53 +147,6 @@ impl ContainerDns {
                 _ = details.changed() => {}
             }
         }
-    }
-
-    /// Waits for the name of a container that starts on another host. Its address arrives one report earlier, and a
-    /// server may already have its first packet.
-    async fn wait_named(&self, endpoints: &BTreeSet<EndpointId>, address: IpAddr) {
-        let member = &self.member;
-        let mut changes = member.changes();
-
-        let is_named = changes.wait_for(|_| !awaits_name(&member.view(), member.node(), endpoints, address));
-        let _ = timeout(NAME_TIMEOUT, is_named).await;
-    }
-
-    /// Waits until the container's kernel translates the address of a service. Returns false after a failure of the
-    /// service tables, or after [`TABLE_TIMEOUT`].
-    async fn wait_translated(&self, service: QueriedService) -> bool {
-        let mut passes = self.member.reconciler.status();
-        let decided =
-            passes.wait_for(|status| service.is_translated(status) || status.failed_scopes.contains(&Scope::Services));
-        timeout(TABLE_TIMEOUT, decided).await.is_ok() && service.is_translated(&passes.borrow())
-    }
-
-    /// Looks up a query in the present state, for the container with these endpoints.
-    fn look_up(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> NameLookup {
-        let services = self.member.local_endpoints.services.facts();
-        let details = self.member.local_endpoints.details();
-
-        with_facts(&self.member, |own, ended| {
-            let state = self.member.view();
-            let is_client_known = is_known(&state, &details, endpoints);
-            let mut directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
-            if is_client_known {
-                directory = directory.with_details(&details);
-            }
-
-            let service = match query.name().and_then(|name| directory.service(name)) {
-                // `tasks.NAME` gives the addresses of the backends, which need no translation.
-                Some((service, is_tasks)) if !is_tasks => endpoints
-                    .iter()
-                    .filter_map(|id| state.endpoints.get(id))
-                    .find(|endpoint| endpoint.network == service.network)
-                    .map(|endpoint| QueriedService { id: service.id, client: endpoint.id }),
-                _ => None,
-            };
-
-            let has_waiting = !is_client_known && query.name().is_some_and(|name| directory.has_waiting(name));
-            NameLookup { records: find(query, &directory, &self.round_robin), service, is_client_known, has_waiting }
-        })
     }
 
     /// Returns whether Docker's resolver has a container for the query's name.
@@ -271,7 +159,7 @@ impl ContainerDns {
     /// Sends a response by UDP. A response that the kernel rejects is lost, like any datagram.
     fn send(&self, bytes: &[u8], to: SocketAddrV4, kind: AnswerKind, since: Instant) {
         let _ = answer_from_docker(&self.udp, bytes, to);
-        self.names.counts.answered(kind, since.elapsed());
+        self.lookups.names.counts.answered(kind, since.elapsed());
     }
 
     /// Responds to a query with SERVFAIL.
@@ -327,7 +215,7 @@ async fn serve_udp(dns: Arc<ContainerDns>) {
         };
         let since = Instant::now();
         let message = &buffer[..length];
-        dns.names.counts.received_by_udp();
+        dns.lookups.names.counts.received_by_udp();
 
         match dns.respond(message, Transport::Udp).await {
             Some(Reaction::Answer(bytes, kind)) => dns.send(&bytes, from, kind, since),
@@ -371,7 +259,7 @@ async fn serve_tcp(dns: Arc<ContainerDns>, listener: TcpListener) {
             Some(_) = connections.join_next() => {}
             accepted = listener.accept() => match accepted {
                 Ok(_) if connections.len() >= MAX_CONNECTIONS => {
-                    dns.names.counts.answered(AnswerKind::Busy, Duration::ZERO);
+                    dns.lookups.names.counts.answered(AnswerKind::Busy, Duration::ZERO);
                 }
                 Ok((stream, _)) => {
                     connections.spawn(serve_connection(dns.clone(), stream));
@@ -387,7 +275,7 @@ async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
     let mut docker = None;
     while let Ok(message) = receive(&mut stream).await {
         let since = Instant::now();
-        dns.names.counts.received_by_tcp();
+        dns.lookups.names.counts.received_by_tcp();
 
         let (bytes, kind) = match dns.respond(&message, Transport::Tcp).await {
             Some(Reaction::Answer(bytes, kind)) => (bytes, kind),
@@ -401,7 +289,7 @@ async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
             },
         };
 
-        dns.names.counts.answered(kind, since.elapsed());
+        dns.lookups.names.counts.answered(kind, since.elapsed());
         if write(&mut stream, &bytes).await.is_err() {
             return;
         }
@@ -409,7 +297,7 @@ async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
 }
 
 /// Sends a query on a connection and returns the response.
-async fn exchange(stream: &mut TcpStream, message: &[u8]) -> io::Result<Vec<u8>> {
+pub(super) async fn exchange(stream: &mut TcpStream, message: &[u8]) -> io::Result<Vec<u8>> {
     write(stream, message).await?;
     receive(stream).await
 }

@@ -1,6 +1,7 @@
 //! Redirects DNS queries for Docker's resolver to our own sockets in the container's network namespace. The kernel runs
 //! a BPF program (`node/bpf/steer.c`) for each socket lookup; see docs/decisions/names.md.
 
+pub(super) mod catch;
 mod program;
 
 use std::fs::{self, File};

@@ -46,6 +46,7 @@ use std::net::IpAddr;
 
 pub(crate) use client::{ClientNamespace, client_namespace, client_namespace_inode, is_host_process, namespace_inode};
 pub(crate) use container_sockets::{MAX_SOCKETS, ipv6_only, listeners, sockets_in, unaccepted};
+pub(crate) use dns_redirect::catch::{Catch, CatchSockets, newest_process};
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
 pub(crate) use echo::answer_times;
 pub use echo::{answered, round_trips};
@@ -59,6 +60,7 @@ pub(crate) use neighbour::macs_on_host;
 pub(crate) use neighbour_limits::NeighbourLimits;
 pub(crate) use netns::{boot_id, set_engine_process};
 pub use netns::{in_overlay, in_sandbox, sandbox};
+pub(crate) use nft::dns_catch::CatchListener;
 pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
     GuardReader, closed_inputs, filters, nft_crash, refuses_header_writes, table_use, trace, unanswered_flows,

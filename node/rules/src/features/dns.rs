@@ -1,5 +1,6 @@
 //! Names of containers on the networks of a client, and the addresses behind the names.
 
+mod caught;
 mod rank;
 #[cfg(test)]
 mod tests;
@@ -18,6 +19,8 @@ use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
 use pontoon_proto::v1::BackendState;
 
+#[doc(hidden)]
+pub use self::caught::{CaughtClient, SEARCH_DOMAIN, caught_clients, gets_names, without_search_domain};
 pub(crate) use self::rank::Rank;
 #[doc(hidden)]
 pub use crate::compat::{fence::Fences, local_names::LocalNames};
@@ -50,7 +53,7 @@ const SERVICE_NAMES: [(&str, u16); 8] = [
     ("mongodb", 27017),
 ];
 
-/// Returns the endpoints in each network namespace of this node's engine, by the path of the namespace.
+/// Returns the endpoints in each network namespace of this node's Docker, by the path of the namespace.
 pub fn placed(state: &State, me: NodeId) -> BTreeMap<&str, BTreeSet<EndpointId>> {
     let mut placed: BTreeMap<&str, BTreeSet<EndpointId>> = BTreeMap::new();
     for (endpoint, netns) in namespaces(state, me) {
@@ -61,7 +64,7 @@ pub fn placed(state: &State, me: NodeId) -> BTreeMap<&str, BTreeSet<EndpointId>>
 
 /// Returns the endpoints of [`placed`], each with the file of its namespace.
 pub fn namespaces(state: &State, me: NodeId) -> impl Iterator<Item = (EndpointId, &str)> {
-    let served = state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up() && endpoint.owner().gets_dns());
+    let served = state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up() && endpoint.is_of_docker());
     served.filter_map(|endpoint| Some((endpoint.id, endpoint.sandbox()?.netns.as_str())))
 }
 

@@ -358,6 +358,7 @@ fn fuzz_dns_query() {
         Some(Reaction::Nothing) => assert!(message.len() < HEADER_BYTES || message[2] & 0x80 != 0),
     };
     pontoon_fuzz::run(&samples, |message| {
+        assert!(read_caught(message).is_none() || message[2] & 0xf9 == FLAG_RECURSION_DESIRED);
         [Transport::Udp, Transport::Tcp].into_iter().for_each(|by| check(message, by))
     });
 }

@@ -1,0 +1,277 @@
+//! The table that leads a container's DNS queries to the daemon's sockets. The table belongs to its netlink socket, so
+//! the program nft cannot write it. Each listener has these two rules:
+//!
+//! ```text
+//! select:    FAMILY PROTOCOL dport 53, not forwarded, a stub resolver's query: ct original zone set PORT
+//! translate: FAMILY PROTOCOL dport 53, ct original zone PORT:                  dnat to ADDRESS:PORT
+//! ```
+//!
+//! NAT decides once for each flow, and a client such as nginx keeps one flow for ever. With the zone, the same flow has
+//! one tracking entry for its caught packets, and another one for the times without the table.
+
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+
+use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_netfilter::NetfilterProtoFamily;
+use netlink_packet_netfilter::conntrack::{ConntrackMessage, ConntrackMessageType};
+use netlink_packet_netfilter::nftables::NfTablesMessage;
+use netlink_packet_netfilter::none::ControlMessage;
+use pontoon_rules::dataplane::nft::{Family, Value};
+use pontoon_store::model::port::Protocol;
+
+use super::elements::bytes;
+use super::listing::nested;
+use super::socket::{Netfilter, encode};
+use crate::kernel::address::ip_from_bytes;
+use crate::kernel::uapi::{
+    CTA_IP_V4_DST, CTA_IP_V4_SRC, CTA_IP_V6_DST, CTA_IP_V6_SRC, CTA_PROTO_DST_PORT, CTA_PROTO_NUM, CTA_PROTO_SRC_PORT,
+    CTA_TUPLE_IP, CTA_TUPLE_ORIG, CTA_TUPLE_PROTO, CTA_TUPLE_REPLY, NFTA_CHAIN_HOOK, NFTA_CHAIN_NAME, NFTA_CHAIN_TYPE,
+    NFTA_DATA_VALUE, NFTA_EXPR_DATA, NFTA_EXPR_NAME, NFTA_RULE_CHAIN, NFTA_RULE_EXPRESSIONS, NFTA_TABLE_FLAGS,
+    NFTA_TABLE_NAME,
+};
+
+/// Port of a name server.
+pub(in crate::kernel) const DNS_PORT: u16 = 53;
+/// Mark of the queries that the daemon forwards. It avoids the bits of Tailscale and of kube-proxy.
+pub(in crate::kernel) const FORWARDED_MARK: u32 = 0x5000_0035;
+
+const TABLE: &str = "pontoon_names";
+const SELECT: &str = "select";
+const TRANSLATE: &str = "translate";
+/// Before the container's own rules, which could remove the mark or switch the tracking off.
+const SELECT_PRIORITY: i32 = -310;
+/// Before the container's own NAT, and before the services. Both then translate the forwarded query.
+const TRANSLATE_PRIORITY: i32 = -110;
+
+// Offsets in bytes: in an IPv6 header, and from the start of a UDP or TCP header.
+const IPV6_DESTINATION: i32 = 24;
+const DESTINATION_PORT: i32 = 2;
+const DNS_FLAGS: i32 = 10;
+
+/// Selects the response bit, the opcode, "recursion desired", and the numbers of questions and answers in a DNS header.
+const STUB_QUERY_MASK: [u8; 6] = [0xf9, 0, 0xff, 0xff, 0xff, 0xff];
+const STUB_QUERY: [u8; 6] = [0x01, 0, 0, 1, 0, 0];
+/// Start of a link-local address. A socket to such a server is bound to its interface, and cannot reach loopback.
+const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
+
+// linux/netfilter/nf_tables.h and nf_conntrack_tuple_common.h
+const NFT_TABLE_F_OWNER: i32 = 2;
+const NFTA_LIST_ELEM: u16 = 1;
+const NFTA_HOOK_HOOKNUM: u16 = 1;
+const NFTA_HOOK_PRIORITY: u16 = 2;
+const NFTA_CT_DREG: u16 = 1;
+const NFTA_CT_SREG: u16 = 4;
+const IP_CT_DIR_ORIGINAL: u8 = 0;
+
+/// A socket of the daemon that receives caught queries.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct CatchListener {
+    pub(crate) protocol: Protocol,
+    pub(crate) address: SocketAddr,
+}
+
+/// The table in one namespace. Dropping the value removes the table, and waits for a grace period of RCU.
+pub(in crate::kernel) struct CatchTable(Netfilter);
+
+impl CatchTable {
+    /// Creates the empty table in the calling thread's namespace: `nft add table inet NAME { flags owner; }`.
+    /// Fails with `EPERM` while another socket owns the table.
+    pub(in crate::kernel) fn create() -> io::Result<Self> {
+        let mut socket = Netfilter::open()?;
+        let table = |flags| change(libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, vec![number(NFTA_TABLE_FLAGS, flags)]);
+
+        match commit(&mut socket, &[table(NFT_TABLE_F_OWNER)]) {
+            // Before Linux 5.12, a table has no owner, and the table of a killed daemon may still exist.
+            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
+                commit(&mut socket, &[table(0), change(libc::NFT_MSG_DELTABLE, 0, Vec::new()), table(0)])?;
+            }
+            created => created?,
+        }
+        Ok(Self(socket))
+    }
+
+    /// Adds the chains, with the rules for these listeners.
+    pub(in crate::kernel) fn fill(&mut self, listeners: &[CatchListener]) -> io::Result<()> {
+        let mut changes = vec![chain(SELECT, "filter", SELECT_PRIORITY), chain(TRANSLATE, "nat", TRANSLATE_PRIORITY)];
+        for listener in listeners {
+            changes.extend([rule(SELECT, &listener.selection()), rule(TRANSLATE, &listener.translation())]);
+        }
+        commit(&mut self.0, &changes)
+    }
+
+    /// Returns the server that a client has called: `conntrack -G --reply-src LISTENER --reply-dst CLIENT`.
+    pub(in crate::kernel) fn server_of(&mut self, listener: CatchListener, client: SocketAddr) -> io::Result<IpAddr> {
+        let (family, source, destination) = match client {
+            SocketAddr::V4(_) => (NetfilterProtoFamily::IPv4, CTA_IP_V4_SRC, CTA_IP_V4_DST),
+            SocketAddr::V6(_) => (NetfilterProtoFamily::IPv6, CTA_IP_V6_SRC, CTA_IP_V6_DST),
+        };
+        let addresses = [raw(source, &octets(listener.address)), raw(destination, &octets(client))];
+        let ports = [
+            raw(CTA_PROTO_NUM, &[listener.protocol_number()]),
+            raw(CTA_PROTO_SRC_PORT, &listener.address.port().to_be_bytes()),
+            raw(CTA_PROTO_DST_PORT, &client.port().to_be_bytes()),
+        ];
+
+        let attributes = vec![nest(CTA_TUPLE_REPLY, &[nest(CTA_TUPLE_IP, &addresses), nest(CTA_TUPLE_PROTO, &ports)])];
+        let request = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
+        let entries = self.0.exchange(&encode(family, 0, request.into()))?;
+
+        let server =
+            entries.first().and_then(|entry| nested(entry.bytes(CTA_TUPLE_ORIG), &[CTA_TUPLE_IP, destination]));
+        server.and_then(ip_from_bytes).ok_or_else(|| io::ErrorKind::NotFound.into())
+    }
+}
+
+impl Drop for CatchTable {
+    fn drop(&mut self) {
+        // The container can have removed a table without an owner.
+        let _ = self.0.delete_table(Family::Inet, TABLE);
+    }
+}
+
+impl CatchListener {
+    fn family(self) -> i32 {
+        if self.address.is_ipv4() { libc::NFPROTO_IPV4 } else { libc::NFPROTO_IPV6 }
+    }
+
+    fn protocol_number(self) -> u8 {
+        (if self.protocol == Protocol::Udp { libc::IPPROTO_UDP } else { libc::IPPROTO_TCP }) as u8
+    }
+
+    /// Returns the zone. The next daemon has other ports, and so finds no entry that leads to a closed socket.
+    fn zone(self) -> [u8; 2] {
+        self.address.port().to_ne_bytes()
+    }
+
+    /// `meta nfproto FAMILY meta l4proto PROTOCOL th dport 53`
+    fn port_match(self) -> Vec<DefaultNla> {
+        vec![
+            meta(libc::NFT_META_NFPROTO),
+            compare(libc::NFT_CMP_EQ, &[self.family() as u8]),
+            meta(libc::NFT_META_L4PROTO),
+            compare(libc::NFT_CMP_EQ, &[self.protocol_number()]),
+            payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, DESTINATION_PORT, size_of::<u16>()),
+            compare(libc::NFT_CMP_EQ, &DNS_PORT.to_be_bytes()),
+        ]
+    }
+
+    fn selection(self) -> Vec<DefaultNla> {
+        let mut rule = self.port_match();
+        rule.extend([meta(libc::NFT_META_MARK), compare(libc::NFT_CMP_NEQ, &FORWARDED_MARK.to_ne_bytes())]);
+
+        if self.address.is_ipv6() {
+            rule.push(payload(libc::NFT_PAYLOAD_NETWORK_HEADER, IPV6_DESTINATION, LINK_LOCAL.len()));
+            rule.push(compare(libc::NFT_CMP_NEQ, &LINK_LOCAL));
+        }
+        if self.protocol == Protocol::Udp {
+            rule.push(payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, DNS_FLAGS, STUB_QUERY.len()));
+            rule.extend([mask(&STUB_QUERY_MASK), compare(libc::NFT_CMP_EQ, &STUB_QUERY)]);
+        }
+
+        rule.extend([constant(libc::NFT_REG_1, &self.zone()), original_zone(NFTA_CT_SREG)]);
+        rule
+    }
+
+    fn translation(self) -> Vec<DefaultNla> {
+        let mut rule = self.port_match();
+        rule.extend([
+            original_zone(NFTA_CT_DREG),
+            compare(libc::NFT_CMP_EQ, &self.zone()),
+            constant(libc::NFT_REG_1, &octets(self.address)),
+            constant(libc::NFT_REG_2, &self.address.port().to_be_bytes()),
+            dnat(self.family()),
+        ]);
+        rule
+    }
+}
+
+fn commit(socket: &mut Netfilter, changes: &[Vec<u8>]) -> io::Result<()> {
+    let control = |message: ControlMessage| encode(NetfilterProtoFamily::Unspec, 0, message.into());
+    let batch = [control(ControlMessage::BatchBegin), changes.concat(), control(ControlMessage::BatchEnd)];
+    socket.exchange(&batch.concat()).map(drop)
+}
+
+/// Returns a request about the table, or about an object in the table.
+fn change(message_type: i32, flags: u16, mut attributes: Vec<DefaultNla>) -> Vec<u8> {
+    attributes.push(text(NFTA_TABLE_NAME, TABLE));
+    let message = NfTablesMessage::Other { message_type: message_type as u8, attributes };
+    encode(NetfilterProtoFamily::Inet, flags, message.into())
+}
+
+/// `add chain NAME { type KIND hook output priority PRIORITY; }`
+fn chain(name: &str, kind: &str, priority: i32) -> Vec<u8> {
+    let hook = [number(NFTA_HOOK_HOOKNUM, libc::NF_INET_LOCAL_OUT), number(NFTA_HOOK_PRIORITY, priority)];
+    let attributes = vec![text(NFTA_CHAIN_NAME, name), text(NFTA_CHAIN_TYPE, kind), nest(NFTA_CHAIN_HOOK, &hook)];
+    change(libc::NFT_MSG_NEWCHAIN, NLM_F_CREATE, attributes)
+}
+
+fn rule(chain: &str, expressions: &[DefaultNla]) -> Vec<u8> {
+    let attributes = vec![text(NFTA_RULE_CHAIN, chain), nest(NFTA_RULE_EXPRESSIONS, expressions)];
+    change(libc::NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, attributes)
+}
+
+// The expressions work on the first register. The numbers of their attributes are those of `enum nft_NAME_attributes`.
+
+fn expression(name: &str, attributes: &[DefaultNla]) -> DefaultNla {
+    nest(NFTA_LIST_ELEM, &[text(NFTA_EXPR_NAME, name), nest(NFTA_EXPR_DATA, attributes)])
+}
+
+fn meta(key: i32) -> DefaultNla {
+    expression("meta", &[number(1, libc::NFT_REG_1), number(2, key)])
+}
+
+fn payload(header: i32, offset: i32, length: usize) -> DefaultNla {
+    expression("payload", &[number(1, libc::NFT_REG_1), number(2, header), number(3, offset), number(4, length as i32)])
+}
+
+fn mask(bits: &[u8]) -> DefaultNla {
+    let [source, destination] = [1, 2].map(|kind| number(kind, libc::NFT_REG_1));
+    let flipped = vec![0; bits.len()];
+    expression("bitwise", &[source, destination, number(3, bits.len() as i32), data(4, bits), data(5, &flipped)])
+}
+
+fn compare(operator: i32, value: &[u8]) -> DefaultNla {
+    expression("cmp", &[number(1, libc::NFT_REG_1), number(2, operator), data(3, value)])
+}
+
+fn constant(register: i32, value: &[u8]) -> DefaultNla {
+    expression("immediate", &[number(1, register), data(2, value)])
+}
+
+/// Reads the zone with [`NFTA_CT_DREG`], and sets the zone with [`NFTA_CT_SREG`].
+fn original_zone(access: u16) -> DefaultNla {
+    expression("ct", &[number(access, libc::NFT_REG_1), number(2, libc::NFT_CT_ZONE), raw(3, &[IP_CT_DIR_ORIGINAL])])
+}
+
+/// Translates the destination to the address in the first register, and to the port in the second register.
+fn dnat(family: i32) -> DefaultNla {
+    let kind = number(1, libc::NFT_NAT_DNAT);
+    expression("nat", &[kind, number(2, family), number(3, libc::NFT_REG_1), number(5, libc::NFT_REG_2)])
+}
+
+fn raw(kind: u16, value: &[u8]) -> DefaultNla {
+    DefaultNla::new(kind, value.to_vec())
+}
+
+fn number(kind: u16, value: i32) -> DefaultNla {
+    raw(kind, &value.to_be_bytes())
+}
+
+fn text(kind: u16, value: &str) -> DefaultNla {
+    DefaultNla::new(kind, [value.as_bytes(), b"\0"].concat())
+}
+
+fn data(kind: u16, value: &[u8]) -> DefaultNla {
+    nest(kind, &[raw(NFTA_DATA_VALUE, value)])
+}
+
+fn nest(kind: u16, inner: &[DefaultNla]) -> DefaultNla {
+    let mut value = vec![0; inner.buffer_len()];
+    inner.emit(&mut value);
+    DefaultNla::new(kind | NLA_F_NESTED, value)
+}
+
+fn octets(address: SocketAddr) -> Vec<u8> {
+    bytes(&Value::Address(address.ip()))
+}
