@@ -50,6 +50,11 @@ engines() {
   fi
 }
 
+# Debian 13 with podman, containerd and the standard CNI plugins.
+runtimes() {
+  keep engines/runtimes suite trixie docker-cli,dbus,podman,netavark,aardvark-dns,crun,catatonit,podman-compose,containernetworking-plugins
+}
+
 # sudo usually hides the user's cargo. The run then ends before it leaves files of root in the checkout.
 [[ -z ${SUDO_UID:-} ]] || check_cargo
 
@@ -61,6 +66,7 @@ case ${1:-} in
   slow)
     packages "${scenarios[@]}" "${packaging[@]}" lintian:lintian
     engines
+    runtimes
     keep engines/multicast multicast
     keep engines/programs host_programs
     keep engines/recipes.tar servers "$(cat "$root"/tests/images/* | sha256sum)"
@@ -68,6 +74,8 @@ case ${1:-} in
     nfpm
     nextest
     ;;
+  runtimes) packages "${scenarios[@]}"; older_engine; runtimes ;;
+  nomad) keep engines/nomad conda_program nomad 1.11.3 ;;
   # 089c671 is the last commit with the first format of the data folder. c5b1424 has neither services nor a table.
   old) old "${2:?needs a commit}" old; old 089c671 089c671; old c5b1424 c5b1424 ;;
   released) released "${2:?needs a commit}" ;;
@@ -94,7 +102,7 @@ case ${1:-} in
     ;;
   ansible) packages pip3:python3-pip; keep tools/ansible ansible "$(python3 --version)" ;;
   browser) packages "${scenarios[@]}" "${scripting[@]}" chromium:chromium; engines; web_tools; nextest ;;
-  bench) packages "${scenarios[@]}" sockperf:sockperf; engines; is_there etcd || keep tools/bin/etcd etcd ;;
+  bench) packages "${scenarios[@]}" sockperf:sockperf; engines; runtimes; is_there etcd || keep tools/bin/etcd etcd ;;
   packages) packages "${packaging[@]}"; nfpm ;;
   release) packages "${packaging[@]}" lintian:lintian; nfpm ;;
   check) packages "${lints[@]}"; deny ;;

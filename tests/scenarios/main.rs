@@ -54,6 +54,7 @@ mod restart;
 mod rewound;
 mod rolling;
 mod room;
+mod runtimes;
 mod service;
 mod services;
 mod setup;

@@ -1,5 +1,6 @@
 //! Cluster for scenarios: a [`Lab`] with a `pontoond` on every host.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -15,7 +16,10 @@ use serde_json::Value;
 use super::daemon::tail;
 use super::docker::PATH;
 use super::pause::pause;
-use super::{Attached, Cli, Container, Daemon, DaemonOptions, Engine, EngineKind, Lab, Pinger, program};
+use super::{
+    Attached, BootedHost, Cli, CniCall, Container, Daemon, DaemonOptions, Docker, Engine, EngineKind, Lab, Pinger,
+    Software, program,
+};
 use crate::wait_for;
 
 /// Timeout until all daemons agree, for example on a leader.
@@ -32,10 +36,12 @@ pub struct Options {
     pub init: String,
     /// Options of the daemons.
     pub daemon: DaemonOptions,
-    /// Docker Engines of the first hosts. The remaining hosts have no engine.
+    /// Docker Engines of the first hosts.
     pub engines: Vec<EngineKind>,
     /// Start time of the engines.
     pub engines_start: EnginesStart,
+    /// Software of the last hosts, which boot Debian.
+    pub booted: Vec<Software>,
 }
 
 /// Start time of a cluster's Docker Engines.
@@ -59,6 +65,7 @@ impl Default for Options {
             daemon: DaemonOptions::default(),
             engines: Vec::new(),
             engines_start: EnginesStart::default(),
+            booted: Vec::new(),
         }
     }
 }
@@ -68,6 +75,7 @@ impl Default for Options {
 pub struct Cluster {
     daemons: Vec<Daemon>,
     engines: Vec<Engine>,
+    booted: BTreeMap<usize, BootedHost>,
     options: Options,
     /// Token for `pontoon join`, set by the latest `pontoon init`.
     token: Mutex<Option<String>>,
@@ -104,6 +112,10 @@ pub fn run_with(options: Options, scenario: impl FnOnce(&mut Cluster) -> Result<
         for (index, engine) in cluster.engines.iter().enumerate() {
             eprintln!("--- log of the engine of h{}\n{}", index + 1, tail(&engine.log()));
         }
+        for (index, host) in &cluster.booted {
+            let journal = host.run("journalctl --lines 30 --output cat | cut -c -300");
+            eprintln!("--- journal of h{}\n{}", index + 1, journal.unwrap_or_else(|error| error.to_string()));
+        }
     }
     result
 }
@@ -111,16 +123,26 @@ pub fn run_with(options: Options, scenario: impl FnOnce(&mut Cluster) -> Result<
 impl Cluster {
     /// Creates the hosts, and starts the daemons and, depending on the options, the engines.
     fn start(options: Options) -> Result<Self> {
+        ensure!(options.engines.len() + options.booted.len() <= options.hosts, "too few hosts: {options:?}");
+        let first_booted = options.hosts - options.booted.len();
+
         let lab = Lab::new(options.hosts)?;
         let engine = |(&kind, host)| Engine::new(&lab, host, kind);
         let engines = options.engines.iter().zip(lab.hosts()).map(engine).collect::<Result<Vec<_>>>()?;
         let daemon = |host| Daemon::new(&lab, host, options.daemon.clone());
-        let daemons = lab.hosts().iter().map(daemon).collect::<Result<Vec<_>>>()?;
-        let mut cluster = Self { daemons, engines, options, token: Mutex::default(), lab };
+        let mut daemons = lab.hosts().iter().map(daemon).collect::<Result<Vec<_>>>()?;
+
+        let mut booted = BTreeMap::new();
+        for (host, software) in (first_booted..).zip(&options.booted) {
+            booted.insert(host, BootedHost::new(&lab, &lab.hosts()[host], *software, &mut daemons[host])?);
+        }
+
+        let mut cluster = Self { daemons, engines, booted, options, token: Mutex::default(), lab };
         if cluster.options.engines_start == EnginesStart::First {
             cluster.start_engines()?;
         }
-        cluster.daemons.iter_mut().try_for_each(Daemon::start)?;
+        cluster.daemons[..first_booted].iter_mut().try_for_each(Daemon::start)?;
+        cluster.booted.values().try_for_each(|host| host.wait_ready().and_then(|()| host.load_image()))?;
         cluster.daemons.iter_mut().try_for_each(Daemon::wait_ready)?;
         if cluster.options.engines_start == EnginesStart::Last {
             cluster.start_engines()?;
@@ -225,6 +247,10 @@ impl Cluster {
     ///
     /// The host has no engine, or is off.
     pub fn cut_power(&mut self, host: usize) -> Result<()> {
+        if let Some(booted) = self.booted.get_mut(&host) {
+            return self.lab.cut_machine(host, booted.take_machine()?);
+        }
+
         self.lab.cut_power(host)?;
         self.engines[host].kill_dockerd();
         if self.daemons[host].pid().is_some() { self.daemons[host].kill9() } else { Ok(()) }
@@ -236,18 +262,28 @@ impl Cluster {
     ///
     /// The engine or the daemon does not run, or does not end in time.
     pub fn shut_down(&mut self, host: usize) -> Result<()> {
-        self.engines[host].stop()?;
-        self.daemons[host].shut_down()?;
+        if let Some(booted) = self.booted.get(&host) {
+            booted.shut_down()?;
+        } else {
+            self.engines[host].stop()?;
+            self.daemons[host].shut_down()?;
+        }
         self.cut_power(host)
     }
 
     /// Boots a host that is off: the daemon starts, then the engine. Earlier clones of the engine's
-    /// [`Docker`](super::Docker) are no longer valid.
+    /// [`Docker`] are no longer valid.
     ///
     /// # Errors
     ///
     /// The host is on, or the daemon or the engine does not start.
     pub fn boot(&mut self, host: usize) -> Result<()> {
+        if let Some(booted) = self.booted.get_mut(&host) {
+            self.lab.renew_netns(host)?;
+            booted.power_on(&self.lab, &self.lab.hosts()[host], &mut self.daemons[host])?;
+            return booted.wait_ready();
+        }
+
         self.boot_without_engine(host)?;
         self.engines[host].start()
     }
@@ -289,6 +325,31 @@ impl Cluster {
         &mut self.engines[host]
     }
 
+    /// Returns a host that boots Debian.
+    pub fn booted(&self, host: usize) -> &BootedHost {
+        &self.booted[&host]
+    }
+
+    /// Returns the software of a host. `None`: the host does not boot Debian.
+    pub fn software(&self, host: usize) -> Option<Software> {
+        self.booted.get(&host).map(|booted| booted.software)
+    }
+
+    /// Returns the `podman` command of a booted host.
+    pub fn podman(&self, host: usize) -> &Docker {
+        self.booted(host).podman()
+    }
+
+    /// Returns the `podman` command of a booted host, and the `docker` command of any other host.
+    pub fn client(&self, host: usize) -> &Docker {
+        self.booted.get(&host).map_or_else(|| &*self.engines[host], BootedHost::podman)
+    }
+
+    /// Returns the input of the CNI plugin for a container. The container's host must have no engine.
+    pub fn cni(&self, container: &Container, network: &str) -> CniCall {
+        CniCall::new(&self.daemons[container.host].socket(), container, network)
+    }
+
     /// Returns the `pontoon` command for a host's daemon.
     pub fn cli(&self, host: usize) -> Cli {
         self.daemons[host].cli()
@@ -305,6 +366,10 @@ impl Cluster {
     ///
     /// The program `pontoon` does not exist or cannot be copied.
     pub fn shell(&self, host: usize) -> Result<Command> {
+        if let Some(booted) = self.booted.get(&host) {
+            return Ok(booted.podman().command("sh"));
+        }
+
         // An engine's root folder has only the lab's folder of this machine.
         let bin = self.file("bin");
         if !bin.exists() {

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::net::UnixStream;
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ExitStatus, Stdio};
 use std::time::Duration;
@@ -16,6 +17,7 @@ use pontoon_store::{Certificate, NodeKey};
 use serde_json::Value;
 
 use super::cli::{Cli, program};
+use super::netns::execute;
 use super::pause::pause;
 use super::{Host, Lab, Namespaces, Netns, Plugin};
 use crate::wait_for;
@@ -46,6 +48,9 @@ pub struct DaemonOptions {
 }
 
 /// A `pontoond` on one host of the lab.
+///
+/// On a booted host, systemd runs the daemon. A call at one of its socket units starts an ended daemon again, and the
+/// watchdog ends a paused daemon.
 #[derive(Debug)]
 pub struct Daemon {
     host: Netns,
@@ -139,6 +144,12 @@ impl Daemon {
 
     /// Returns the process id, if the daemon runs.
     pub fn pid(&self) -> Option<Pid> {
+        if self.systemd().is_some() {
+            // The kernel translates the listener's id for this process.
+            let listener = getsockopt(&UnixStream::connect(self.socket()).ok()?, PeerCredentials).ok()?;
+            return Some(Pid::from_raw(listener.pid()));
+        }
+
         self.process.as_ref().map(|process| Pid::from_raw(process.id().cast_signed()))
     }
 
@@ -159,6 +170,11 @@ impl Daemon {
     ///
     /// The daemon already runs, or the program is not built.
     pub fn start(&mut self) -> Result<()> {
+        if let Some(host) = self.systemd() {
+            self.write_unit_options()?;
+            return systemctl(host, "start --no-block").map(drop);
+        }
+
         ensure!(self.process.is_none(), "the daemon in {} runs already", self.dir.display());
         let log = fs::OpenOptions::new().create(true).append(true).open(self.log())?;
         // Each of these programs replaces itself with the next, so that the child's process id is the daemon's.
@@ -201,6 +217,11 @@ impl Daemon {
     ///
     /// The daemon has ended, or does not answer in time. The error contains the end of the log.
     pub fn wait_ready(&mut self) -> Result<()> {
+        if let Some(host) = self.systemd() {
+            let is_active = || systemctl(host, "is-active").map(drop);
+            return wait_for("the unit of pontoond", START, is_active).with_context(|| tail(&self.log()));
+        }
+
         let (socket, log) = (self.socket(), self.log());
         let process = self.process.as_mut().context("the daemon was not started")?;
         let ready = wait_for("pontoond to answer", START, || {
@@ -249,6 +270,11 @@ impl Daemon {
     ///
     /// The daemon does not run.
     pub fn kill9(&mut self) -> Result<()> {
+        if let Some(host) = self.systemd() {
+            systemctl(host, "kill --kill-whom main --signal KILL")?;
+            return systemctl(host, "stop").map(drop);
+        }
+
         let mut process = self.process.take().context("the daemon does not run")?;
         process.kill()?;
         process.wait()?;
@@ -279,6 +305,12 @@ impl Daemon {
     ///
     /// The daemon does not run, or does not end within 10 s.
     pub fn term(&mut self) -> Result<ExitStatus> {
+        if let Some(host) = self.systemd() {
+            systemctl(host, "stop")?;
+            let code: i32 = systemctl(host, "show --value --property ExecMainStatus")?.trim().parse()?;
+            return Ok(ExitStatus::from_raw(code << 8));
+        }
+
         kill(self.pid().context("the daemon does not run")?, Signal::SIGTERM)?;
         self.wait_end(STOP)
     }
@@ -300,6 +332,24 @@ impl Daemon {
         }
     }
 
+    /// Writes the arguments and the environment for the unit of a booted host.
+    pub(super) fn write_unit_options(&self) -> Result<()> {
+        let variables: String = self.options.env.iter().map(|(name, value)| format!("{name}={value}\n")).collect();
+        Ok(fs::write(self.dir.join("environment"), format!("{variables}ARGS={}\n", self.options.args.join(" ")))?)
+    }
+
+    /// Refers to the daemon that the systemd of a booted host runs.
+    pub(super) fn follow_unit(&mut self, host: Namespaces) -> Result<()> {
+        self.namespaces = Some(host);
+        self.overlay = Netns::on_host(host, "pontoon", "/run/netns/pontoon");
+
+        host.link("/run/pontoon/pontoon.sock", &self.socket())
+    }
+
+    fn systemd(&self) -> Option<Namespaces> {
+        self.namespaces.filter(|host| host.is_booted)
+    }
+
     fn wait_end(&mut self, deadline: Duration) -> Result<ExitStatus> {
         let log = self.log();
         let process = self.process.as_mut().context("the daemon does not run")?;
@@ -317,6 +367,11 @@ impl Drop for Daemon {
             let _ = self.kill9();
         }
     }
+}
+
+/// Runs a command of `systemctl` on the daemon's unit.
+fn systemctl(host: Namespaces, line: &str) -> Result<String> {
+    execute(host.command("systemctl").args(line.split_whitespace()).arg("pontoond"))
 }
 
 /// Returns the last 40 lines of a log.

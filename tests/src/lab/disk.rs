@@ -37,7 +37,7 @@ impl Disk {
     /// The mount fails, or the host does not start again.
     pub fn of_size(cluster: &mut Cluster, host: usize, bytes: u64) -> Result<Self> {
         // A host with an engine has its own mounts, and sees a new disk only after a boot.
-        let has_engine = cluster.hosts()[host].namespaces().is_some();
+        let has_engine = cluster.hosts()[host].namespaces().is_some() || cluster.software(host).is_some();
         if has_engine { cluster.shut_down(host) } else { cluster.daemon(host).kill9() }?;
 
         let disk = Self::at(cluster.daemon(host).data_dir(), bytes)?;

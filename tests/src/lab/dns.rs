@@ -1,7 +1,7 @@
 //! DNS clients and upstream name servers for tests.
 
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, TcpStream, UdpSocket};
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -94,9 +94,19 @@ impl DnsClient {
     ///
     /// The namespace does not exist.
     pub fn in_netns(netns: Netns, timeout: Duration) -> Result<Self> {
+        Self::of_server(netns, DOCKER.0.into(), timeout)
+    }
+
+    /// Creates a client of any name server.
+    ///
+    /// # Errors
+    ///
+    /// The namespace does not exist, or has no route to the server.
+    pub fn of_server(netns: Netns, server: IpAddr, timeout: Duration) -> Result<Self> {
+        let any = if server.is_ipv4() { IpAddr::from(Ipv4Addr::UNSPECIFIED) } else { IpAddr::from([0_u8; 16]) };
         let socket = netns.enter(|| {
-            let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
-            socket.connect(DOCKER)?;
+            let socket = UdpSocket::bind((any, 0))?;
+            socket.connect((server, DOCKER.1))?;
             socket.set_read_timeout(Some(timeout))?;
             Ok(socket)
         })?;
@@ -184,7 +194,7 @@ impl DnsClient {
     ///
     /// The resolver accepts no connection.
     pub fn connect(&self) -> Result<TcpStream> {
-        let stream = self.netns.enter(|| Ok(TcpStream::connect_timeout(&SocketAddr::from(DOCKER), PATIENCE)?))?;
+        let stream = self.netns.enter(|| Ok(TcpStream::connect_timeout(&self.socket.peer_addr()?, PATIENCE)?))?;
         stream.set_read_timeout(Some(PATIENCE))?;
         Ok(stream)
     }

@@ -49,13 +49,22 @@ const ENVIRONMENT: [&str; 7] = [
     "DOCKER_DEFAULT_PLATFORM",
     "DOCKER_TMPDIR",
 ];
-/// The `docker` command for one engine. Clones refer to the same engine, even across restarts.
+
+/// The `docker` or `podman` command for one engine. Clones refer to the same engine, even across restarts.
 #[derive(Debug, Clone)]
 pub struct Docker {
     pub(super) namespaces: Namespaces,
     pub(super) dir: PathBuf,
-    /// Id of a process in the engine's mount namespace.
-    pub(super) root: u32,
+    pub(super) client: Client,
+}
+
+/// Location of an engine's command.
+#[derive(Debug, Clone, Copy)]
+pub(super) enum Client {
+    /// `docker`, in the mount namespace of this process.
+    InRootOf(u32),
+    /// A program of a booted host, with its first arguments.
+    Installed(&'static [&'static str]),
 }
 
 impl Docker {
@@ -75,7 +84,7 @@ impl Docker {
         self.namespaces
     }
 
-    /// Returns the address for `docker --host`, which is valid inside and outside of the host's namespaces.
+    /// Returns the address for `docker --host`, which is valid everywhere except on a booted host.
     pub(super) fn host(&self) -> String {
         format!("unix://{}", self.socket().display())
     }
@@ -83,8 +92,10 @@ impl Docker {
     /// Returns a command with the engine's mounts and namespaces, as on a terminal of the host: `/run/docker.sock` is
     /// the engine's socket.
     pub fn command(&self, program: &str) -> Command {
+        let Client::InRootOf(root) = self.client else { return self.namespaces.command(program) };
+
         let mut command = self.namespaces.command("nsenter");
-        command.args(["--target", &self.root.to_string(), "--mount", "--", program]);
+        command.args(["--target", &root.to_string(), "--mount", "--", program]);
         for name in ENVIRONMENT {
             command.env_remove(name);
         }
@@ -94,6 +105,12 @@ impl Docker {
 
     /// Returns a `docker` command for the engine, from the engine's own package. The command runs on the engine's host.
     pub fn docker_command(&self, args: &[&str]) -> Command {
+        if let Client::Installed([program, first @ ..]) = self.client {
+            let mut command = self.command(program);
+            command.args(first).args(args);
+            return command;
+        }
+
         let mut command = self.command("docker");
         command.args(["--host", &self.host()]).args(args);
         command

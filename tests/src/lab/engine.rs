@@ -16,6 +16,7 @@ use nix::sys::socket::sockopt::PeerCredentials;
 use nix::unistd::Pid;
 
 use super::daemon::tail;
+use super::docker::Client;
 use super::netns::execute;
 use super::pause::pause;
 use super::room::Holder;
@@ -147,14 +148,14 @@ impl Engine {
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         fs::write(dir.join("daemon.json"), "{}")?;
         let root = mount_root(lab, namespaces, &kind.root()?, &dir)?;
-        let docker = Docker { namespaces, dir, root: root.pid() };
+        let docker = Docker { namespaces, dir, client: Client::InRootOf(root.pid()) };
         Ok(Self { docker, kind, root_holder: root, args: Vec::new(), process: None, has_image: false })
     }
 
     /// Prepares the start on a host that had a power cut. The engine keeps its data folder.
     pub(super) fn move_to(&mut self, lab: &Lab, namespaces: Namespaces) -> Result<()> {
         self.root_holder = mount_root(lab, namespaces, &self.kind.root()?, &self.dir)?;
-        self.docker = Docker { namespaces, dir: self.dir.clone(), root: self.root_holder.pid() };
+        self.docker = Docker { namespaces, dir: self.dir.clone(), client: Client::InRootOf(self.root_holder.pid()) };
         Ok(())
     }
 
@@ -336,7 +337,7 @@ fn ping(socket: &Path, process: u32) -> Result<()> {
 }
 
 /// Opens the image file for `docker load`.
-fn image() -> Result<File> {
+pub(super) fn image() -> Result<File> {
     let path = setup_path("image.tar");
     File::open(&path).with_context(|| format!("{} is not there: run `tests/setup.sh test` first", path.display()))
 }

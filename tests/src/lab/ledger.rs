@@ -45,7 +45,7 @@ impl Ledger {
     ///
     /// A file cannot be written.
     pub fn new(cluster: &Cluster, host: usize) -> Result<Self> {
-        let folder = cluster.engine(host).socket().with_file_name("ledger");
+        let folder = cluster.client(host).socket().with_file_name("ledger");
         fs::create_dir(&folder)?;
         for (name, text) in [("db.sh", DATABASE), ("app.sh", APPLICATION), ("writes", "")] {
             fs::write(folder.join(name), text)?;
@@ -67,7 +67,7 @@ impl Ledger {
         let db = format!("{common}, command: sh /data/db.sh, volumes: ['{folder}:/data'], labels: {labels}");
         let app = format!("{common}, command: sh /data/app.sh {name}, volumes: ['{folder}:/data:ro']");
         let services = format!("  db: {{{db}}}\n  app: {{{app}}}\n");
-        Project::new(ComposeVersion::Two, cluster.engine(self.host), "ledger", &services)?.run(line)
+        Project::new(ComposeVersion::Two, cluster.client(self.host), "ledger", &services)?.run(line)
     }
 
     /// Returns the number of bytes that this host's database has received.

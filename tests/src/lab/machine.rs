@@ -1,14 +1,15 @@
 //! A host that has booted Debian: systemd is its first process, and starts Docker.
 
+use std::ffi::OsStr;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
 use super::netns::execute;
-use super::{Host, Lab, Netns, setup_path};
+use super::{Host, Lab, Namespaces, Netns, setup_path};
 use crate::wait_for;
 
 /// Timeout for the start of all services.
@@ -16,6 +17,7 @@ const BOOT: Duration = Duration::from_secs(60);
 
 /// Boots a Debian release in new namespaces. `$1` is the name of the cgroup, `$2` the host name, `$3` the release's root
 /// folder, which stays unchanged, and `$4` a folder for the host's changes. If `$4` is a mount, the changes outlast the host.
+/// Further arguments are a command, which runs in the host's root folder before systemd.
 ///
 /// - The process moves into its cgroup before it creates the cgroup namespace, so that systemd has a cgroup tree of its
 ///   own.
@@ -37,6 +39,8 @@ echo "$2" >etc/hostname
 rm -f etc/systemd/system/timers.target.wants/*
 ln -sf /dev/null etc/systemd/system/systemd-modules-load.service
 mkdir -p var/lib/docker
+shift 4
+"$@"
 exec unshare --cgroup -- sh -ec '
 mount -t proc proc proc
 mount --bind ../boot_id proc/sys/kernel/random/boot_id
@@ -90,15 +94,20 @@ impl Machine {
     ///
     /// The root folder is missing, or systemd does not start.
     pub fn power_on(lab: &Lab, host: &Host, suite: &str) -> Result<Self> {
+        Self::power_on_after(lab, host, suite, &[])
+    }
+
+    /// Begins a boot after a command has prepared the root folder.
+    pub(super) fn power_on_after(lab: &Lab, host: &Host, suite: &str, prepare: &[&OsStr]) -> Result<Self> {
         let root = setup_path(suite);
         ensure!(
             root.join("sbin/init").exists(),
-            "{} has no systemd: remove the folder, and run `tests/setup.sh test`",
+            "{} has no systemd: remove the folder, and run `tests/setup.sh slow`",
             root.display()
         );
         let mut command = host.netns.command("unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--", "sh", "-c", SCRIPT, "sh"]);
-        command.args([host.netns.name(), &host.name]).arg(root).arg(Self::changes(lab, host));
+        command.args([host.netns.name(), &host.name]).arg(root).arg(Self::changes(lab, host)).args(prepare);
         let process = command.stdin(Stdio::null()).spawn().context("cannot boot a host")?;
         let children = format!("/proc/{0}/task/{0}/children", process.id());
         let init = wait_for("the host's first process", BOOT, || {
@@ -121,10 +130,11 @@ impl Machine {
     ///
     /// The command fails. The error contains the output.
     pub fn run(&self, line: &str) -> Result<String> {
-        let mut command = Command::new("nsenter");
-        command.args(["--target", &self.init.to_string(), "--all", "--", "env", "-i", "HOME=/root"]);
-        command.args(["PATH=/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", line]);
-        execute(command.stdin(Stdio::null()))
+        execute(self.namespaces().command("sh").args(["-ec", line]).stdin(Stdio::null()))
+    }
+
+    pub(super) fn namespaces(&self) -> Namespaces {
+        Namespaces::of_machine(self.init)
     }
 
     /// Returns whether the host has shut down. A command cannot tell: systemd stops all processes for a moment, and
@@ -135,8 +145,7 @@ impl Machine {
 
     /// Returns the path of a file on the host, as seen by the test.
     pub fn path(&self, inside: impl AsRef<Path>) -> PathBuf {
-        let inside = inside.as_ref();
-        PathBuf::from(format!("/proc/{}/root", self.init)).join(inside.strip_prefix("/").unwrap_or(inside))
+        self.namespaces().path(inside)
     }
 
     /// Returns the network namespace of a running container.

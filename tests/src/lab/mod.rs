@@ -11,11 +11,14 @@
 //!
 //! Hosts share the machine's file system and process ids. Therefore, every daemon has its own data folder, socket and
 //! overlay namespace. A host with a Docker Engine also has its own `/run`, host name and cgroup: its [`Namespaces`]. A
-//! [`Machine`] shares nothing: the host boots the root file system of a Debian release.
+//! [`Machine`] shares nothing: the host boots the root file system of a Debian release. A [`BootedHost`] is such a
+//! machine in a [`Cluster`].
 
+mod booted;
 mod cli;
 mod clock;
 mod cluster;
+mod cni;
 mod compose;
 pub mod consul;
 mod container;
@@ -47,9 +50,11 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use anyhow::{Context, Result, ensure};
 
+pub use booted::{BootedHost, Software};
 pub use cli::{Cli, CliError, program};
 pub use clock::{Clock, faketime};
 pub use cluster::{Cluster, EnginesStart, Options, run, run_with};
+pub use cni::CniCall;
 pub use compose::{ComposeVersion, Project, python_with_docker_py};
 pub use container::{Attached, Container};
 pub use daemon::{Daemon, DaemonOptions};
@@ -272,19 +277,27 @@ impl Lab {
     ///
     /// The namespace or its link cannot be replaced.
     pub fn reset(&mut self, host: usize, machine: Machine) -> Result<()> {
+        self.cut_machine(host, machine)?;
+        self.renew_netns(host)
+    }
+
+    /// Removes the link, the processes and the namespaces of a host with a [`Machine`].
+    fn cut_machine(&self, host: usize, machine: Machine) -> Result<()> {
         let old = &self.hosts[host];
         self.lan.ip(&format!("link del {}", old.port))?;
         drop(machine);
         room::kill_group(&old.netns)?;
-        old.netns.remove()?;
+        old.netns.remove()
+    }
 
+    fn renew_netns(&mut self, host: usize) -> Result<()> {
         self.hosts[host] = self.make_host(host)?;
         Ok(())
     }
 
     /// Gives a host new namespaces after [`Lab::cut_power`].
     fn power_on(&mut self, host: usize) -> Result<Namespaces> {
-        self.hosts[host] = self.make_host(host)?;
+        self.renew_netns(host)?;
         let namespaces = self.hosts[host].ensure_namespaces()?;
         namespaces.renew_boot_id()?;
         Ok(namespaces)

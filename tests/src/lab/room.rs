@@ -68,15 +68,26 @@ until find "/sys/fs/cgroup/$1" -depth -type d -exec rmdir {} +; do [ $((tries -=
 #[derive(Debug, Clone, Copy)]
 pub struct Namespaces {
     holder: u32,
+    /// True if the holder is the systemd of a [`Machine`](super::Machine).
+    pub(super) is_booted: bool,
 }
 
 impl Namespaces {
+    pub(super) fn of_machine(init: u32) -> Self {
+        Self { holder: init, is_booted: true }
+    }
+
     /// Returns a command that runs in the namespaces. Each wrapper replaces itself with the next program, so that the
-    /// child's process id is the command's.
+    /// child's process id is the command's. A booted host has its own process ids, so the command is a grandchild there.
     pub fn command(&self, program: &str) -> Command {
         let holder = self.holder.to_string();
         let mut command = Command::new("nsenter");
-        command.args(["--target", &holder, "--net", "--mount", "--uts", "--", "sh", "-c", ENTER, "sh", &holder]);
+        if self.is_booted {
+            command.env_clear().env("HOME", "/root").env("PATH", "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin");
+            command.args(["--target", &holder, "--all", "--"]);
+        } else {
+            command.args(["--target", &holder, "--net", "--mount", "--uts", "--", "sh", "-c", ENTER, "sh", &holder]);
+        }
         command.arg(program);
         command
     }
@@ -86,6 +97,11 @@ impl Namespaces {
         let inside = inside.as_ref();
         let root = PathBuf::from(format!("/proc/{}/root", self.holder));
         root.join(inside.strip_prefix("/").unwrap_or(inside))
+    }
+
+    /// Points a link at a file on the host, so that the test has one path for the file across boots.
+    pub(super) fn link(&self, inside: &str, link: &Path) -> Result<()> {
+        execute(Command::new("ln").arg("-sfn").arg(self.path(inside)).arg(link)).map(drop)
     }
 
     /// Gives the host another boot id than the machine's, as after a boot.
@@ -131,7 +147,7 @@ impl Holder {
 
     /// Returns the namespaces that the process keeps open.
     pub(super) fn namespaces(&self) -> Namespaces {
-        Namespaces { holder: self.process.id() }
+        Namespaces { holder: self.process.id(), is_booted: false }
     }
 
     /// Returns the process id.
