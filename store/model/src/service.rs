@@ -21,6 +21,7 @@ use crate::kind::{Interest, Kind};
 use crate::level::BALANCING;
 use crate::name;
 use crate::object::{Endpoint, Network};
+use crate::owner::Runtime;
 use crate::rejection::{Reason, Rejection};
 use crate::selector::Selector;
 use crate::state::{ObjectKey, State};
@@ -122,7 +123,9 @@ impl State {
 impl Endpoint {
     /// Returns a key that a container keeps across restarts, and that its replacement does not get.
     pub fn container_key(&self) -> String {
-        self.container_id.clone().unwrap_or_else(|| self.id.to_string())
+        // Under CNI, a replacement or a container of another host can have the same id.
+        let unique_id = self.container_id.clone().filter(|_| self.runtime != Some(Runtime::Cni));
+        unique_id.unwrap_or_else(|| self.id.to_string())
     }
 }
 
