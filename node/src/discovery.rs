@@ -6,11 +6,13 @@
 //! - `views`: the current view of a caller
 //! - `http`: requests and responses on the wire
 //! - `local`: the containers of this host that lack a network with discovery
+//! - `inventory`: the containers of all engines of this host
 //! - `report`: writes the listings of this host's containers
 
 mod callers;
 mod connection;
 mod http;
+mod inventory;
 pub(crate) mod local;
 pub(crate) mod report;
 pub(crate) mod views;

@@ -6,13 +6,15 @@ use pontoon_rules::features::discovery::error::ApiError;
 use pontoon_rules::features::discovery::local::{LocalContainers, LocalProblems};
 use pontoon_store::model::state::State;
 
+use super::inventory::InventoryCache;
 use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::{docker, kernel};
 
 /// Returns the warnings about this host's containers whose labels reach no other host.
 pub(crate) fn problems(daemon: &Daemon, member: &Member, state: &State) -> LocalProblems {
-    let Some(inventory) = daemon.engine.inventory.borrow().clone() else { return LocalProblems::default() };
+    let docker = daemon.engine.inventory.borrow().clone();
+    let Some(inventory) = InventoryCache::default().get(member, state, docker) else { return LocalProblems::default() };
     LocalContainers::new(state, member.node(), &inventory).problems(&tools(daemon), &member.paths().dead_hosts())
 }
 

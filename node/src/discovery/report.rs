@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use pontoon_rules::containers::inventory::Inventory;
+use pontoon_rules::containers::runtime::Records;
 use pontoon_rules::containers::table::{Event, Table};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::features::discovery::listings::{self, ListingChanges};
@@ -14,6 +15,7 @@ use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::rt;
 use tokio::sync::watch;
 
+use super::inventory::InventoryCache;
 use crate::daemon::Daemon;
 use crate::daemon::counts::DiscoveryCounts;
 use crate::engine::EngineFacts;
@@ -30,6 +32,10 @@ pub(crate) struct ListingWriter {
     counts: DiscoveryCounts,
     engine: Arc<EngineFacts>,
     inventory: watch::Receiver<Option<Arc<Inventory>>>,
+    records: watch::Receiver<Arc<Records>>,
+    cache: InventoryCache,
+    /// True if the latest run has known of podman or CNI.
+    has_runtime: bool,
     changes: rt::watch::Receiver<LogIndex>,
     /// Inputs of the latest successful run. Most writes in a cluster change none of them.
     done: Option<Inputs>,
@@ -39,6 +45,8 @@ pub(crate) struct ListingWriter {
 #[derive(PartialEq)]
 struct Inputs {
     inventory: Arc<Inventory>,
+    /// True if the inventory has Docker's part.
+    has_docker: bool,
     table: Arc<Table>,
     prefixes: BTreeMap<NetworkId, Vec<String>>,
     has_host_listings: bool,
@@ -49,12 +57,15 @@ impl Periodic for ListingWriter {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         let inputs = self.inputs();
-        let pause = if inputs.is_some() && self.engine.version().is_empty() { PROCESS_INTERVAL } else { PERIOD };
+        let has_docker = inputs.as_ref().is_some_and(|inputs| inputs.has_docker);
+        let pause = if has_docker && self.engine.version().is_empty() { PROCESS_INTERVAL } else { PERIOD };
         if inputs == self.done {
             return Ok(pause);
         }
 
         let ListingChanges { listings, hidden } = match &inputs {
+            // The listing of the host has only Docker's containers, and stays until Docker answers.
+            Some(inputs) if !has_docker => listings::changes(&self.member.view(), &inputs.table, &inputs.inventory),
             Some(inputs) => {
                 let state = self.member.view();
                 listings::changes_with_host(&state, self.member.node(), &inputs.table, &inputs.inventory)
@@ -77,10 +88,12 @@ impl Periodic for ListingWriter {
     }
 
     async fn wake(&mut self) {
-        let has_inventory = self.inventory.borrow().is_some();
+        let has_inventory = self.has_runtime || self.inventory.borrow().is_some();
         tokio::select! {
-            // The sender lives as long as the daemon.
+            // The senders live as long as this task.
             _ = self.inventory.changed() => {}
+            _ = self.records.changed() => {}
+            _ = self.member.containers.has_runtime.wait(), if !self.has_runtime => {}
             () = changed(&mut self.changes), if has_inventory => {}
         }
     }
@@ -93,22 +106,30 @@ impl ListingWriter {
             counts: daemon.discovery.clone(),
             engine: daemon.engine.clone(),
             inventory,
+            records: member.containers.records.changes(),
+            cache: InventoryCache::default(),
+            has_runtime: false,
             changes: member.changes(),
             member,
             done: None,
         }
     }
 
-    /// Returns the present inputs; `None` without discovery, and until the node has read its engine.
+    /// Returns the present inputs; `None` without discovery, and until the node has read an engine.
     fn inputs(&mut self) -> Option<Inputs> {
         self.changes.borrow_and_update();
         self.inventory.borrow_and_update();
-        let inventory = self.engine.current_inventory()?;
+        self.records.borrow_and_update();
+        self.has_runtime = self.member.containers.has_runtime.initialized();
+
+        let docker = self.engine.current_inventory();
+        let has_docker = docker.is_some();
         let table = self.member.table().get()?;
 
         let state = self.member.view();
+        let inventory = self.cache.get(&self.member, &state, docker)?;
         let networks = state.networks.values().filter(|network| !network.discover.is_empty());
         let prefixes = networks.map(|network| (network.id, network.discover.clone())).collect();
-        Some(Inputs { inventory, table, prefixes, has_host_listings: state.has_level(HOST_LISTINGS) })
+        Some(Inputs { inventory, has_docker, table, prefixes, has_host_listings: state.has_level(HOST_LISTINGS) })
     }
 }

@@ -15,9 +15,11 @@ use pontoon_rules::features::discovery::view::View;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::NodeState;
+use pontoon_store::model::state::State;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::callers::Session;
+use super::inventory::InventoryCache;
 use super::local;
 use crate::daemon::Daemon;
 use crate::member::monitors::hosts;
@@ -34,6 +36,7 @@ const LIFE_FACTOR: u32 = 10;
 /// The views of the callers.
 pub(super) struct Views {
     daemon: Arc<Daemon>,
+    inventory: Mutex<InventoryCache>,
     cache: Mutex<BTreeMap<Scope, Cached>>,
 }
 
@@ -67,7 +70,7 @@ pub(super) struct Served {
 
 impl Views {
     pub(super) fn new(daemon: Arc<Daemon>) -> Self {
-        Self { daemon, cache: Mutex::default() }
+        Self { daemon, inventory: Mutex::default(), cache: Mutex::default() }
     }
 
     /// Returns the view of a caller.
@@ -107,19 +110,23 @@ impl Views {
 
         // These come before the state, so that a change in between leaves the version older than the view.
         let revision = member.containers.revision();
-        let inventory = self.daemon.engine.current_inventory();
+        let docker = self.daemon.engine.current_inventory();
         let dead = member.paths().dead_hosts();
         let doubts = member.paths().doubts();
         let observes = member.store().observes();
 
         let state = &*member.view();
+        // The view of the host has Docker's bridges, for which no listing can stand in.
+        let lacks_bridges =
+            docker.is_none() && !matches!(caller, Caller::Namespace(_)) && self.has_docker(state, member.node());
+        let inventory = self.inventory.lock().get(&member, state, docker);
         let version =
             Version { index: state.applied_index, revision, listings: state.listings.len(), inventory, dead, doubts };
         let sources = Sources {
             state,
             me: member.node(),
             observes,
-            inventory: version.inventory.as_deref(),
+            inventory: version.inventory.as_deref().filter(|_| !lacks_bridges),
             dead: &version.dead,
             doubts: &version.doubts,
         };
@@ -138,21 +145,30 @@ impl Views {
         Ok(Served { view, renewal: None })
     }
 
+    /// Returns whether Docker is connected, or is likely to return. The copies of networks outlast Docker's removal.
+    fn has_docker(&self, state: &State, me: NodeId) -> bool {
+        let has_copies = || state.networks.keys().any(|network| state.engine_networks.contains_key(&(*network, me)));
+        let has_socket = || self.daemon.config.docker.as_ref().is_some_and(|docker| docker.socket.exists());
+
+        !self.daemon.engine.version().is_empty() || has_copies() && has_socket()
+    }
+
     /// Returns a future that ends at the next change of the sources. Changes count from this call on.
     pub(super) fn next_change(&self) -> impl Future<Output = ()> + use<> {
         let mut inventory = self.daemon.engine.inventory.subscribe();
         let of_member = self.daemon.try_member().map(|member| {
             let mut state = member.changes();
             state.borrow_and_update();
-            (state, member.local_endpoints.services.reach.subscribe())
+            (state, member.local_endpoints.services.reach.subscribe(), member.containers.records.changes())
         });
 
         async move {
             // Without a member, the next view waits for one.
-            let Some((mut state, mut reach)) = of_member else { return };
+            let Some((mut state, mut reach, mut records)) = of_member else { return };
             tokio::select! {
                 _ = state.changed() => {}
                 _ = reach.changed() => {}
+                _ = records.changed() => {}
                 _ = inventory.changed() => {}
             }
         }

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use pontoon_proto::v1;
+use sha2::{Digest, Sha256};
 
 use crate::apply::Changing;
 use crate::codec::field::message;
@@ -96,6 +97,13 @@ fn check_prefix(prefix: &str) -> Result<(), Rejection> {
 pub fn has_prefix(key: &str, prefixes: &[String]) -> bool {
     let begins_with = |prefix: &String| key.get(..prefix.len()).is_some_and(|start| start.eq_ignore_ascii_case(prefix));
     prefixes.iter().any(begins_with)
+}
+
+/// Returns an id in Docker's form, 64 hexadecimal digits, for the object that a text names.
+#[doc(hidden)]
+pub fn derived_id(text: &str) -> String {
+    let digits: Vec<String> = Sha256::digest(text).iter().map(|byte| format!("{byte:02x}")).collect();
+    digits.concat()
 }
 
 /// The view that the discovery sockets of other hosts get of the containers behind an endpoint, or [on a host's

@@ -20,6 +20,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    /// Returns a process in a namespace as a caller of a socket.
+    pub(crate) fn new(netns: Netns, socket: PathBuf) -> Self {
+        Self { netns, socket }
+    }
+
     /// Returns a container as a caller of its host's discovery socket.
     pub(crate) fn container(cluster: &Cluster, host: usize, name: &str) -> Result<Self> {
         let engine = cluster.engine(host);
@@ -47,7 +52,7 @@ impl Caller {
     }
 
     /// Returns the JSON at a path.
-    pub(super) fn get(&self, path: &str) -> Result<Value> {
+    pub(crate) fn get(&self, path: &str) -> Result<Value> {
         let answer = self.request(&format!("GET {path}"))?;
         ensure!(answer.status == 200, "{path}: {answer:?}");
 
@@ -55,12 +60,12 @@ impl Caller {
     }
 
     /// Checks that a request gets Docker's form of an error, with this status and these words.
-    pub(super) fn is_refused(&self, line: &str, status: u16, words: &[&str]) -> Result<()> {
+    pub(crate) fn is_refused(&self, line: &str, status: u16, words: &[&str]) -> Result<()> {
         self.request(line)?.is_refusal(status, words).with_context(|| format!("`{line}` from {}", self.netns.name()))
     }
 
     /// Returns the sorted names in a list of containers. `query` has the parameters of the list.
-    pub(super) fn names(&self, query: &str) -> Result<Vec<String>> {
+    pub(crate) fn names(&self, query: &str) -> Result<Vec<String>> {
         let list = self.get(&format!("/containers/json?{query}"))?;
         let names = items(&list).filter_map(|entry| entry["Names"][0].as_str()?.strip_prefix('/'));
 
@@ -70,7 +75,7 @@ impl Caller {
     }
 
     /// Waits until the running containers have exactly these sorted names.
-    pub(super) fn sees(&self, expected: &[&str]) -> Result<()> {
+    pub(crate) fn sees(&self, expected: &[&str]) -> Result<()> {
         wait_for(&format!("{} to see {expected:?}", self.netns.name()), SOON, || {
             let names = self.names("")?;
             ensure!(names == expected, "the list has {names:?}");
@@ -88,7 +93,7 @@ impl Caller {
     }
 
     /// Subscribes to events. The subscription is in effect at the return.
-    pub(super) fn events(&self, path: &str) -> Result<Events> {
+    pub(crate) fn events(&self, path: &str) -> Result<Events> {
         let mut reader = BufReader::new(self.send(&format!("GET {path} HTTP/1.0\r\n\r\n"))?);
 
         let head = read_head(&mut reader)?;
@@ -143,7 +148,7 @@ fn status_of(head: &str) -> Result<u16> {
 }
 
 /// A stream of events.
-pub(super) struct Events(BufReader<UnixStream>);
+pub(crate) struct Events(BufReader<UnixStream>);
 
 impl Events {
     /// Reads up to the end of the stream.
@@ -152,7 +157,7 @@ impl Events {
     }
 
     /// Reads up to an action of a container, and returns all events read.
-    pub(super) fn until(&mut self, action: &str, name: &str) -> Result<Vec<Value>> {
+    pub(crate) fn until(&mut self, action: &str, name: &str) -> Result<Vec<Value>> {
         let mut read = Vec::new();
 
         for line in self.0.by_ref().lines() {

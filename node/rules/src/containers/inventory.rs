@@ -1,4 +1,4 @@
-//! The containers and the networks of this host's engine, with the details that discovery serves. A node keeps an
+//! The containers and the networks of this host's engines, with the details that discovery serves. A node keeps an
 //! inventory only while some network has discovery.
 //!
 //! The types with serde's attributes have the engine's own format. They have only the fields that are safe to show.

@@ -10,6 +10,8 @@
 //! ```
 //!
 //! - `labels`: the shared labels of a container
+//! - `ids`: the ids that tools get
+//! - `runtimes`: the part of podman and CNI in the inventory
 //! - [`listings`]: what this host shares
 //! - `hosts`: the address at which tools reach another host
 //! - `conflicts`: labels that contradict each other
@@ -29,10 +31,13 @@ pub mod error;
 pub mod events;
 pub mod filters;
 mod hosts;
+mod ids;
 mod images;
 mod labels;
 pub mod listings;
 pub mod local;
+#[doc(hidden)]
+pub mod runtimes;
 pub mod scope;
 #[cfg(test)]
 mod tests;

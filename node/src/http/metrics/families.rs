@@ -31,9 +31,9 @@ pub(super) struct MetricsData {
     pub(super) status: v1::StatusResponse,
     /// Counters of the watchers of this daemon.
     pub(super) watching: Watching,
-    /// Counters of DNS queries; `None` without Docker.
+    /// Counters of DNS queries; `None` without an engine.
     pub(super) names: Option<Counts>,
-    /// Counts of the discovery socket; `None` without Docker.
+    /// Counts of the discovery socket; `None` without an engine.
     pub(super) discovery: Option<DiscoveryCounts>,
     /// Data about the cluster; `None` if the node is in no cluster.
     pub(super) member: Option<MemberData>,

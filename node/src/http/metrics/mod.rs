@@ -127,12 +127,14 @@ async fn collect(daemon: &Daemon) -> MetricsData {
     // The daemon may have joined or left a cluster since the status was read.
     let member = daemon.try_member().filter(|_| !status.cluster_id.is_empty());
     let engine = daemon.config.docker.is_some().then(|| !daemon.engine.version().is_empty());
+    let has_engine =
+        engine.is_some() || member.as_ref().is_some_and(|member| member.containers.has_runtime.initialized());
 
     MetricsData {
         member: member.map(|member| in_cluster(&member, &status, engine)),
         watching: daemon.slot.watching().clone(),
-        names: daemon.config.docker.as_ref().map(|_| daemon.names.counts.clone()),
-        discovery: daemon.config.docker.as_ref().map(|_| daemon.discovery.clone()),
+        names: has_engine.then(|| daemon.names.counts.clone()),
+        discovery: has_engine.then(|| daemon.discovery.clone()),
         status,
     }
 }

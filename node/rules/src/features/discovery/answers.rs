@@ -255,7 +255,7 @@ fn state(container: &Container) -> Value {
 }
 
 /// Returns a time as RFC 3339. Go's zero time stands for none.
-fn time_text(nanos: u64) -> String {
+pub(super) fn time_text(nanos: u64) -> String {
     match Timestamp::from_nanosecond(nanos.into()) {
         Ok(time) if nanos > 0 => time.to_string(),
         _ => "0001-01-01T00:00:00Z".to_owned(),
@@ -280,7 +280,7 @@ fn status_text(container: &Container, now_ns: u64) -> String {
         ("created", _) => "Created".to_owned(),
         ("removing", _) => "Removal In Progress".to_owned(),
         ("dead", _) => "Dead".to_owned(),
-        // The endpoint of another host's container has ended, and its listing does not have the end yet.
+        // The endpoint has ended, and the listing lacks the end. A listing of podman never gets the end.
         _ if finished_ns < started_ns => "Exited".to_owned(),
         _ => format!("Exited ({exit_code}) {} ago", since(*finished_ns)),
     }

@@ -25,15 +25,25 @@ pub(super) fn address(state: &State, network: NetworkId, node: &Node) -> Option<
 /// Returns the published ports of another host's container, by the port of the container. `texts`: the ports of its
 /// endpoint. `host`: the [`address`] of its host.
 pub(super) fn published(texts: &[String], host: IpAddr) -> BTreeMap<String, Vec<Binding>> {
+    // A wildcard or a loopback address would lead a tool to its own host.
+    bindings(texts, |address| match address {
+        any if any.is_unspecified() && any.is_ipv4() == host.is_ipv4() => Some(host),
+        local if local.is_unspecified() || local.is_loopback() => None,
+        address => Some(address),
+    })
+}
+
+/// Returns the published ports of this host's container, with the addresses that the user has chosen.
+pub(super) fn published_here(texts: &[String]) -> BTreeMap<String, Vec<Binding>> {
+    bindings(texts, Some)
+}
+
+/// Returns the bindings by the port of the container. `served` replaces the address of a binding, or omits the binding.
+fn bindings(texts: &[String], served: impl Fn(IpAddr) -> Option<IpAddr>) -> BTreeMap<String, Vec<Binding>> {
     let mut published = BTreeMap::<String, Vec<Binding>>::new();
 
     for mapping in texts.iter().filter_map(|text| Mapping::parse(text)) {
-        // A wildcard or a loopback address would lead a tool to its own host.
-        let address = match mapping.address {
-            any if any.is_unspecified() && any.is_ipv4() == host.is_ipv4() => host,
-            local if local.is_unspecified() || local.is_loopback() => continue,
-            address => address,
-        };
+        let Some(address) = served(mapping.address) else { continue };
 
         for (public, private) in mapping.public.zip(mapping.private) {
             if published.len() == HealthAndPorts::MAX_PORTS {

@@ -22,7 +22,7 @@ pub(super) fn find<'a>(view: &'a View, wanted: &str) -> Result<Image<'a>, ApiErr
     let named = containers().find(|container| has_name(container, wanted));
     let found = named.or_else(|| containers().find(|container| has_id(container, wanted))).ok_or_else(not_found)?;
 
-    let users = containers().filter(|container| container.image_id == found.image_id);
+    let users = containers().filter(|container| container.image_id == found.image_id && !container.image.is_empty());
     let tagged = users.filter(|container| !container.image.contains('@') && !has_id(container, &container.image));
     Ok(Image { id: &found.image_id, tags: tagged.map(|container| usual_name(&container.image)).collect() })
 }

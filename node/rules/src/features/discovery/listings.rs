@@ -12,6 +12,7 @@ use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 pub use super::conflicts::conflicts;
+use super::ids;
 use super::labels::{has_any_prefix, shared};
 use crate::containers::inventory::{Description, Inventory};
 use crate::containers::table::{Holding, Table};
@@ -82,7 +83,7 @@ impl<'a> Lister<'a> {
         let containers = &self.inventory.containers;
         for (network, row) in rows {
             // The inspection of a container can fail for a moment. The listing of a removed container ends with its row.
-            let Some(owner) = row.endpoint.container_id.as_ref().and_then(|id| containers.get(id)) else { continue };
+            let Some(owner) = ids::container_id(&row.endpoint).and_then(|id| containers.get(&*id)) else { continue };
 
             let listing = self.listing(network, &row.endpoint, owner);
             if listing != row.listing {
@@ -102,7 +103,7 @@ impl<'a> Lister<'a> {
 
         let mut listing = Listing::of_host(network.id, me, Vec::new());
         for container in containers {
-            self.add(&mut listing, MAX_HOST_LISTING_BYTES, container, network);
+            self.add(&mut listing, MAX_HOST_LISTING_BYTES, shared(&container.listed, &network.discover), network);
         }
 
         let listing = Some(listing).filter(|listing| !listing.containers.is_empty());
@@ -118,20 +119,21 @@ impl<'a> Lister<'a> {
         let engine_id = endpoint.engine_id.as_ref().filter(is_this_run).cloned();
 
         let mut listing = Listing { network: network.id, endpoint: endpoint.id, engine_id, containers: Vec::new() };
-        self.add(&mut listing, MAX_LISTING_BYTES, owner, network);
+        // The log compares the id in a listing with the engine's id in the endpoint.
+        let first = ListedContainer { id: endpoint.container_id.clone()?, ..shared(&owner.listed, &network.discover) };
+        self.add(&mut listing, MAX_LISTING_BYTES, first, network);
         if listing.containers.is_empty() {
             return None;
         }
 
         for sidecar in self.sidecars.get(&*owner.listed.id).cloned().unwrap_or_default() {
-            self.add(&mut listing, MAX_LISTING_BYTES, sidecar, network);
+            self.add(&mut listing, MAX_LISTING_BYTES, shared(&sidecar.listed, &network.discover), network);
         }
         Some(listing)
     }
 
     /// Adds a container to a listing, or else a warning. A part of the labels could open a route that the rest closes.
-    fn add(&mut self, listing: &mut Listing, max_bytes: usize, container: &Description, network: &Network) {
-        let mut container = shared(&container.listed, &network.discover);
+    fn add(&mut self, listing: &mut Listing, max_bytes: usize, mut container: ListedContainer, network: &Network) {
         if !self.state.has_level(HOST_LISTINGS) {
             container = ListedContainer { hostname: String::new(), restart_count: 0, ..container };
         }

@@ -6,13 +6,14 @@ use std::collections::BTreeSet;
 use pontoon_model::discovery::has_prefix;
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Network;
+use pontoon_model::owner::Runtime;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::conflicts::{self, Labelled};
 use super::error::ApiError;
-use super::hosts;
 use super::labels::{opts_out, shared};
+use super::{hosts, ids};
 use crate::containers::compose;
 use crate::containers::inventory::{Description, Inventory};
 
@@ -63,7 +64,7 @@ impl<'a> LocalContainers<'a> {
             if tools.iter().any(|tool| self.sees_locally(tool, owner, network)) {
                 seen_here.push((network.id, shared(&container.listed, &network.discover)));
             } else if has_other_hosts {
-                unseen.push(unseen_warning(container, owner, network));
+                unseen.push(self.unseen_warning(container, owner, network));
             }
         }
 
@@ -82,7 +83,7 @@ impl<'a> LocalContainers<'a> {
             "container {} is on no network with discovery: {}, where NETWORK has the option --discover; pontoon doctor \
              on the host names the network",
             owner.listed.name,
-            way_onto("NETWORK", owner),
+            self.way_onto("NETWORK", owner),
         );
         Some(ApiError::new(ApiError::FORBIDDEN, message))
     }
@@ -97,8 +98,8 @@ impl<'a> LocalContainers<'a> {
 
         let names: Vec<&str> = self.with_discovery().map(|network| network.name.as_str()).collect();
         Some(match names[..] {
-            [only] => way_onto(only, owner),
-            _ => format!("{}, with one of these networks: {}", way_onto("NETWORK", owner), names.join(", ")),
+            [only] => self.way_onto(only, owner),
+            _ => format!("{}, with one of these networks: {}", self.way_onto("NETWORK", owner), names.join(", ")),
         })
     }
 
@@ -109,7 +110,10 @@ impl<'a> LocalContainers<'a> {
     /// Returns whether a container has an endpoint on a network.
     fn is_on(&self, container: &Description, network: &Network) -> bool {
         let copy = self.state.engine_networks.get(&(network.id, self.me));
-        copy.is_some_and(|copy| container.attachments.values().any(|attachment| attachment.network_id == copy.id))
+        let described = ids::in_inventory(self.state, self.me, self.inventory, network.id);
+        let ids = [copy.map(|copy| &copy.id), described.map(|described| &described.id)];
+
+        container.attachments.values().any(|attachment| ids.contains(&Some(&attachment.network_id)))
     }
 
     /// Returns the networks with discovery in the view of a container with its own or the host's namespace.
@@ -153,33 +157,37 @@ impl<'a> LocalContainers<'a> {
         let is_near = other.has_host_network() || network_ids.any(|id| is_bridge(id) && has_tool(id));
         is_near && self.viewed_networks(tool).iter().any(|viewed| viewed.id == network.id)
     }
-}
 
-fn unseen_warning(container: &Description, owner: &Description, network: &Network) -> String {
-    let (reason, cure) = if owner.has_host_network() {
-        let expose = ShellCommand::new("pontoon expose").arg(&network.name).words("--allow-in PORT");
-        ("its host is behind NAT", format!("run {expose} on that host, with the container's port"))
-    } else {
-        ("it is not on that network", way_onto(&network.name, owner))
-    };
+    fn unseen_warning(&self, container: &Description, owner: &Description, network: &Network) -> String {
+        let (reason, cure) = if owner.has_host_network() {
+            let expose = ShellCommand::new("pontoon expose").arg(&network.name).words("--allow-in PORT");
+            ("its host is behind NAT", format!("run {expose} on that host, with the container's port"))
+        } else {
+            ("it is not on that network", self.way_onto(&network.name, owner))
+        };
 
-    format!(
-        "container {} has labels for the discovery of network {}, but no other host sees them, because {reason}; {cure}",
-        container.listed.name, network.name
-    )
-}
+        format!(
+            "container {} has labels for the discovery of network {}, but no other host sees them, because {reason}; {cure}",
+            container.listed.name, network.name
+        )
+    }
 
-/// Returns the action that brings a container onto a network.
-fn way_onto(network: &str, owner: &Description) -> String {
-    let name = &owner.listed.name;
+    /// Returns the action that brings a container onto a network.
+    fn way_onto(&self, network: &str, owner: &Description) -> String {
+        let name = &owner.listed.name;
+        let mut named = self.state.containers_of_node(self.me).filter(|own| own.name == *name);
+        let endpoint = named.find(|own| ids::container_id(own).is_some_and(|id| id == owner.listed.id));
+        let runtime = endpoint.and_then(|endpoint| endpoint.runtime);
 
-    if owner.has_host_network() {
-        format!("run {}", ShellCommand::new("pontoon expose").arg(network))
-    } else if owner.network_mode == "none" {
-        format!("create container {name} again, on network {network}")
-    } else {
-        let connect = ShellCommand::new("docker network connect").arg(network).arg(name);
-        let is_of_compose = compose::project(&owner.listed.labels).is_some();
-        format!("run {connect}{}", if is_of_compose { ", and add the network to the Compose file" } else { "" })
+        if owner.has_host_network() {
+            format!("run {}", ShellCommand::new("pontoon expose").arg(network))
+        } else if owner.network_mode == "none" || runtime == Some(Runtime::Cni) {
+            format!("create container {name} again, on network {network}")
+        } else {
+            let command = if runtime.is_some() { "podman network connect" } else { "docker network connect" };
+            let connect = ShellCommand::new(command).arg(network).arg(name);
+            let is_of_compose = compose::project(&owner.listed.labels).is_some();
+            format!("run {connect}{}", if is_of_compose { ", and add the network to the Compose file" } else { "" })
+        }
     }
 }

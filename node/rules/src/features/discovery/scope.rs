@@ -4,10 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Endpoint;
+use pontoon_model::owner::Runtime;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::error::ApiError;
+use super::ids;
 use crate::cluster::hosts::Doubts;
 use crate::containers::inventory::{Inventory, NetworkDescription};
 
@@ -33,7 +35,7 @@ pub struct Sources<'a> {
     pub me: NodeId,
     /// True if the replica has only the networks that this node uses.
     pub observes: bool,
-    /// This node's engine. `None`: the node has not read the engine yet.
+    /// This node's engines. `None`: the node has not read them yet.
     pub inventory: Option<&'a Inventory>,
     /// Nodes whose host does not answer.
     pub dead: &'a BTreeSet<NodeId>,
@@ -96,15 +98,14 @@ impl<'a> Sources<'a> {
 
     /// Returns a network of the cluster as this node's engine has it.
     fn in_engine(&self, network: NetworkId) -> Option<&'a NetworkDescription> {
-        let copy = self.state.engine_networks.get(&(network, self.me))?;
-        self.inventory?.networks.get(&copy.id)
+        ids::in_inventory(self.state, self.me, self.inventory?, network)
     }
 
     /// Returns the networks with discovery among `networks`, and all bridges: a host is on each of its bridges.
     fn scope_of_host(&self, mut networks: BTreeSet<NetworkId>, caller: &Caller) -> Result<Scope, ApiError> {
         networks.retain(|network| self.has_discovery(*network));
         if networks.is_empty() {
-            return Err(no_network(caller));
+            return Err(no_network(caller, None));
         }
 
         let bridges = self.inventory()?.networks.values().filter(|network| network.driver == "bridge");
@@ -121,7 +122,8 @@ impl<'a> Sources<'a> {
             if self.state.containers_of_node(self.me).any(is_starting) {
                 return Err(ApiError::not_ready("a container is starting, and it may be the caller"));
             }
-            return Err(no_network(caller));
+            let runtime = self.state.endpoints_of_sandbox(self.me, key).find_map(|own| own.runtime);
+            return Err(no_network(caller, runtime));
         };
 
         self.complete(endpoints.iter().map(|endpoint| endpoint.network).collect(), self.bridges_of(first)?)
@@ -129,8 +131,9 @@ impl<'a> Sources<'a> {
 
     /// Returns the networks of other drivers on which the container of an endpoint is.
     fn bridges_of(&self, endpoint: &Endpoint) -> Result<BTreeSet<String>, ApiError> {
-        // The engine does not know a container of `pontoon attach`.
-        let Some(engine_id) = &endpoint.engine_id else { return Ok(BTreeSet::new()) };
+        // The inventory has only Docker's bridges.
+        let engine_id = endpoint.engine_id.as_ref().filter(|_| endpoint.runtime.is_none());
+        let Some(engine_id) = engine_id else { return Ok(BTreeSet::new()) };
 
         let inventory = self.inventory()?;
         let container = endpoint.container_id.as_ref().and_then(|id| inventory.containers.get(id));
@@ -155,10 +158,15 @@ impl<'a> Sources<'a> {
     }
 }
 
-/// Returns the refusal of a caller without a network with discovery.
-fn no_network(caller: &Caller) -> ApiError {
+/// Returns the refusal of a caller without a network with discovery. `runtime`: the engine of the caller's container.
+fn no_network(caller: &Caller, runtime: Option<Runtime>) -> ApiError {
     let share = ShellCommand::new("pontoon network set NETWORK --discover traefik.");
     let (who, cure) = match caller {
+        // CNI has no command that connects a running container.
+        Caller::Namespace(_) if runtime == Some(Runtime::Cni) => ("this container", share),
+        Caller::Namespace(_) if runtime == Some(Runtime::Podman) => {
+            ("this container", share.and(ShellCommand::new("podman network connect NETWORK CONTAINER")))
+        }
         Caller::Namespace(_) => {
             ("this container", share.and(ShellCommand::new("docker network connect NETWORK CONTAINER")))
         }

@@ -1,6 +1,7 @@
 //! Views, answers and events from values. The scenarios compare the answers with those of a real engine.
 
 mod parity;
+mod runtimes;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;

@@ -1,19 +1,21 @@
 //! The containers and the networks that a caller sees. Local containers come from the inventory, and the others from
-//! their listings.
+//! their listings. A listing also stands in for a local container that its engine has not described.
 
+use std::borrow::Cow;
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::discovery::{ListedContainer, Listing, MAX_LISTING_BYTES};
-use pontoon_model::id::NodeId;
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network, Node, Subnet};
+use pontoon_model::state::State;
 
 use super::container::Container;
 use super::error::ApiError;
-use super::hosts;
 use super::labels::{NODE_LABEL, has_any_prefix, is_key_shared, is_shared, routing_labels, shared, shared_labels};
 use super::scope::{Scope, Sources};
+use super::{hosts, ids};
 use crate::containers::inventory::{Attachment, Description, Inventory, NetworkDescription};
 use crate::containers::{compose, single};
 
@@ -45,7 +47,7 @@ impl View {
     pub fn of(sources: &Sources<'_>, scope: &Scope) -> Result<Self, ApiError> {
         let mut builder = Builder::new(sources, sources.inventory()?, scope);
         builder.add_local_containers();
-        builder.add_remote_containers();
+        builder.add_listed_containers();
         builder.withdraw_stopping();
         Ok(builder.finish())
     }
@@ -113,9 +115,9 @@ struct Builder<'a> {
     /// Prefixes of all visible networks. They count for the containers on bridges.
     prefixes: Vec<String>,
     /// Ids of the containers that a service of a visible network has drained.
-    drained: BTreeSet<&'a String>,
+    drained: BTreeSet<Cow<'a, str>>,
     /// Ids of the containers that wait for a rival.
-    waiting: BTreeSet<&'a String>,
+    waiting: BTreeSet<Cow<'a, str>>,
     /// Containers that stop, each with the owner of its network namespace; by their ids.
     stopping: BTreeMap<String, String>,
     containers: BTreeMap<String, Container>,
@@ -134,12 +136,15 @@ impl<'a> Builder<'a> {
             };
             networks.push(VisibleNetwork { in_engine, in_cluster: Some(network) });
             prefixes.extend(network.discover.iter().cloned());
-            drained.extend(state.services_of(*id).flat_map(|service| &service.drained));
+            drained.extend(drained_containers(state, *id));
         }
 
         let bridges = scope.bridges.iter().filter_map(|id| inventory.networks.get(id));
         networks.extend(bridges.map(|in_engine| VisibleNetwork { in_engine, in_cluster: None }));
-        let waiting = single::waiting_containers(state).collect();
+
+        let labelled = state.workloads.values().filter_map(|workload| state.endpoints.get(&workload.endpoint));
+        let waiting =
+            labelled.filter(|endpoint| single::waits(state, endpoint)).filter_map(ids::container_id).collect();
         Self {
             sources,
             inventory,
@@ -205,23 +210,33 @@ impl<'a> Builder<'a> {
         Some((description, prefixes))
     }
 
-    fn add_remote_containers(&mut self) {
+    fn add_listed_containers(&mut self) {
         let Sources { state, me, .. } = *self.sources;
         let networks = self.networks.iter().filter_map(|visible| Some((visible.in_cluster?, visible.in_engine)));
 
         for (network, in_engine) in networks.collect::<Vec<_>>() {
+            let is_in_docker = in_engine.id != ids::derived_network_id(network.id);
+            let containers = &self.inventory.containers;
+            let needs_listing = |endpoint: &Endpoint| match endpoint.runtime {
+                _ if endpoint.node != me => true,
+                None => !is_in_docker,
+                Some(_) => ids::container_id(endpoint).is_some_and(|id| !containers.contains_key(&*id)),
+            };
+
             for listing in state.listings_of(network.id) {
                 let endpoint = state.endpoints.get(&listing.endpoint);
-                if let Some(endpoint) = endpoint.filter(|endpoint| endpoint.node != me && listing.describes(endpoint)) {
+                if let Some(endpoint) =
+                    endpoint.filter(|endpoint| needs_listing(endpoint) && listing.describes(endpoint))
+                {
                     self.add_listing(listing, endpoint, network, in_engine);
-                } else if let Some(node) = state.listed_host(listing).filter(|node| node.id != me) {
+                } else if let Some(node) = state.listed_host(listing).filter(|node| node.id != me || !is_in_docker) {
                     self.add_host_listing(listing, node, network, in_engine);
                 }
             }
         }
     }
 
-    /// Adds the containers behind an endpoint of another host.
+    /// Adds the containers behind an endpoint.
     fn add_listing(
         &mut self,
         listing: &Listing,
@@ -229,7 +244,9 @@ impl<'a> Builder<'a> {
         network: &Network,
         in_engine: &NetworkDescription,
     ) {
-        let Some(owner) = listing.containers.first() else { return };
+        let Some((first, id)) = listing.containers.first().zip(ids::container_id(endpoint)) else { return };
+        let owner =
+            &ListedContainer { id: id.into_owned(), status: first.status.clone(), ..ListedContainer::default() };
         let is_current = listing.is_current(endpoint);
         let state = self.sources.state;
         let host_address = state.nodes.get(&endpoint.node).and_then(|node| hosts::address(state, network.id, node));
@@ -241,8 +258,9 @@ impl<'a> Builder<'a> {
             if !is_current && (listed.is_up() || listed.status == ListedContainer::STOPPING) {
                 "exited".clone_into(&mut description.listed.status);
             }
-            if listed.id == owner.id {
-                let mut attachment = remote_attachment(endpoint, network, in_engine, is_current);
+            if listed.id == first.id {
+                description.listed.id.clone_from(&owner.id);
+                let mut attachment = endpoint_attachment(endpoint, network, in_engine, is_current);
                 // The endpoint's aliases include the host name.
                 attachment.add_implicit_aliases(&owner.id, None);
                 description.network_mode.clone_from(&in_engine.name);
@@ -270,14 +288,15 @@ impl<'a> Builder<'a> {
 
             let mut description = remote_description(listed, network, in_engine.name.clone());
             description.attachments.insert(in_engine.name.clone(), attachment);
-            if has_any_prefix(listed, &network.discover) {
+            let is_described = node.id == self.sources.me && self.inventory.containers.contains_key(&listed.id);
+            if !is_described && has_any_prefix(listed, &network.discover) {
                 self.add(description, listed, node.id, outage);
             }
         }
     }
 
     /// Returns the reason why a container must get no further requests, although it runs.
-    fn own_reason(&self, id: &String) -> Option<&'static str> {
+    fn own_reason(&self, id: &str) -> Option<&'static str> {
         if self.waiting.contains(id) { Some("waiting") } else { self.drained.contains(id).then_some("drained") }
     }
 
@@ -394,9 +413,31 @@ fn remote_description(listed: &ListedContainer, network: &Network, network_mode:
         // A host that is down cannot follow a change of the prefixes.
         listed: shared(listed, &network.discover),
         network_mode,
-        exposed: listed.service.ports.iter().map(|(protocol, number)| format!("{number}/{protocol}")).collect(),
+        exposed: exposed_ports(listed),
         ..Description::default()
     }
+}
+
+/// Returns the exposed ports of a container, such as `80/tcp`.
+pub(super) fn exposed_ports(listed: &ListedContainer) -> BTreeSet<String> {
+    listed.service.ports.iter().map(|(protocol, number)| format!("{number}/{protocol}")).collect()
+}
+
+/// Returns the ids of the containers that a service of a network has drained.
+fn drained_containers(state: &State, network: NetworkId) -> BTreeSet<Cow<'_, str>> {
+    let keys = state.services_of(network).flat_map(|service| &service.drained);
+    let mut drained: BTreeSet<Cow<'_, str>> = keys.map(Cow::from).collect();
+    if drained.is_empty() {
+        return drained;
+    }
+
+    // The key of a container of CNI is not its id.
+    for endpoint in state.endpoints_of_network(network).filter(|endpoint| endpoint.runtime.is_some()) {
+        if drained.contains(&*endpoint.container_key()) {
+            drained.extend(ids::container_id(endpoint));
+        }
+    }
+    drained
 }
 
 /// Returns a container's network mode, unless the mode names a network that the caller is not on. `None`: the container
@@ -410,9 +451,14 @@ fn visible_mode(mode: &str, attachments: &BTreeMap<String, Attachment>) -> Optio
     Some(if attachments.iter().any(is_visible) { mode.to_owned() } else { first.clone() })
 }
 
-/// Returns the connection of another host's container. Each engine has its own id for the network, and tools look up
+/// Returns the connection of an endpoint's container. Each engine has its own id for the network, and tools look up
 /// the id that they get, so the connection has the id of the local engine.
-fn remote_attachment(endpoint: &Endpoint, network: &Network, in_engine: &NetworkDescription, runs: bool) -> Attachment {
+pub(super) fn endpoint_attachment(
+    endpoint: &Endpoint,
+    network: &Network,
+    in_engine: &NetworkDescription,
+    runs: bool,
+) -> Attachment {
     let mut attachment = Attachment {
         network_id: in_engine.id.clone(),
         aliases: Some(endpoint.aliases.clone()),

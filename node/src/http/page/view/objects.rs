@@ -117,10 +117,16 @@ impl PageView<'_> {
         let is_healthy = item.badge.tone == Tone::Up && service.health() == v1::Health::Healthy;
         let tcp = service.tcp_ports.iter().map(|port| format!("{port}/tcp"));
         let udp = service.udp_ports.iter().map(|port| format!("{port}/udp"));
+        let runtime = match endpoint.runtime() {
+            v1::Runtime::Podman => Some("podman"),
+            v1::Runtime::Cni => Some("CNI"),
+            _ => None,
+        };
         let facts = facts(&[
             ("State", &item.badge),
             ("Health check", &joined(is_healthy.then_some("passes"))),
             ("Host", &LinkTo::Host(host)),
+            ("Engine", &joined(runtime)),
             ("Published", &ports(item)),
             ("Exposed", &joined(tcp.chain(udp))),
             ("Labels", &lines(pairs(&item.labels))),
