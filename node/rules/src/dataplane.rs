@@ -8,6 +8,7 @@
 //! - [`firewall`]: rules in the host's namespace
 //! - [`guard`]: source addresses that each container may use
 //! - [`egress`]: subnets and interfaces of the gateway bridge
+//! - [`runtime_ports`]: ports of `-p` for podman and CNI
 //! - [`fast_path`]: forwarding past the bridges
 //! - [`wireguard`]: tunnels of the encrypted networks
 //! - [`relay`]: relays, and the addresses of the paths inside the tunnels
@@ -28,4 +29,6 @@ pub mod path_mtu;
 mod place;
 pub mod probe;
 pub mod relay;
+#[doc(hidden)]
+pub mod runtime_ports;
 pub mod wireguard;

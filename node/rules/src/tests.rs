@@ -15,6 +15,7 @@ mod policy;
 mod relay;
 mod repairs;
 mod routes;
+mod runtimes;
 mod scopes;
 mod services;
 mod switching;

@@ -112,15 +112,15 @@ impl Link {
 
     /// Returns whether options of the bridge port differ from the defaults of a new port. Ignores learning and
     /// isolation. `unknown_unicast`: the port should get the frames to unknown MACs.
-    pub(super) fn is_port_altered(&self, unknown_unicast: bool) -> bool {
+    pub(super) fn is_port_altered(&self, unknown_unicast: bool, hairpin: bool) -> bool {
         use InfoBridgePort::{
             BroadcastFlood, FastLeave, Guard, HairpinMode, Locked, Mab, MulticastFlood, MulticastToUnicast,
             NeighSupress, Protect, ProxyARP, ProxyARPWifi, State, UnicastFlood, VlanTunnel,
         };
 
         self.port.iter().any(|option| match option {
-            HairpinMode(on)
-            | Guard(on)
+            HairpinMode(on) => *on != hairpin,
+            Guard(on)
             | Protect(on)
             | FastLeave(on)
             | ProxyARP(on)

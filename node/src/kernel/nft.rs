@@ -1,6 +1,7 @@
 //! Tables of nftables in any namespace. nft compiles the rules. Everything else is netlink: listings, counters, and
 //! changes of elements. docs/decisions/netlink.md has the reasons.
 
+pub(super) mod dns_catch;
 mod docker_user;
 mod elements;
 mod firewall;
@@ -19,7 +20,7 @@ use std::fs::File;
 use std::io;
 
 use pontoon_rules::dataplane::desired::Extent;
-use pontoon_rules::dataplane::firewall::AWAITS_ENGINE;
+use pontoon_rules::dataplane::firewall::{AWAITS_ENGINE, PortClients};
 use pontoon_rules::dataplane::nft::{Elements, Family, Table};
 use pontoon_rules::reconcile::inputs::guard_table;
 
@@ -152,6 +153,8 @@ pub(super) struct Tables {
     listings: BTreeMap<Family, Option<Listing>>,
     /// True if another program has changed rules since this flag was taken.
     pub(super) disturbed: bool,
+    /// Clients that the host's firewall admits to the ports of podman and CNI.
+    port_clients: PortClients,
 }
 
 impl Tables {
@@ -167,7 +170,15 @@ impl Tables {
                 Some(saved) => saved,
                 None => SavedListings { generation: socket.generation()?, listings: BTreeMap::new() },
             };
-            Ok(Self { name, namespace: namespace.try_clone()?, socket, generation, listings, disturbed: false })
+            Ok(Self {
+                name,
+                namespace: namespace.try_clone()?,
+                socket,
+                generation,
+                listings,
+                disturbed: false,
+                port_clients: PortClients::Nobody,
+            })
         };
         open().map_err(failed("open a netfilter socket"))
     }

@@ -287,6 +287,7 @@ impl<'a> Collector<'a> {
             Some(wanted.and_then(|wanted| wanted.network).unwrap_or_else(|| Vni::new(1).expect("1 is a VNI")))
         };
 
+        let isolated = link.port.contains(&InfoBridgePort::Isolated(true));
         let veth = Veth {
             endpoint,
             network,
@@ -294,9 +295,9 @@ impl<'a> Collector<'a> {
             port: Port {
                 name: link.name.clone(),
                 bridge: links.master_of(link),
-                isolated: link.port.contains(&InfoBridgePort::Isolated(true)),
+                isolated,
                 learning: link.port.contains(&InfoBridgePort::Learning(true)),
-                altered: link.is_port_altered(true),
+                altered: link.is_port_altered(true, egress && !isolated),
                 mtu: link.mtu,
                 silent: link.no_link_local,
                 up: link.up,
@@ -531,7 +532,7 @@ fn vxlan(link: &Link, links: &Links) -> Option<Vxlan> {
 
     // Without the ARP proxy, the port must be isolated and get no frames to unknown MACs.
     let port_altered =
-        link.is_port_altered(tunnel.proxy) || link.port.contains(&InfoBridgePort::Isolated(tunnel.proxy));
+        link.is_port_altered(tunnel.proxy, false) || link.port.contains(&InfoBridgePort::Isolated(tunnel.proxy));
     Some(Vxlan {
         vni,
         transport,

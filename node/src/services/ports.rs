@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use nix::sys::resource::{Resource, getrlimit};
 use nix::sys::socket::{setsockopt, sockopt};
-use pontoon_rules::features::services::wanted_ports;
+use pontoon_rules::features::services::{is_port_of_runtime, wanted_ports};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::port::{HostAddresses, Port, Protocol};
 use pontoon_store::model::state::State;
@@ -36,6 +36,8 @@ pub(super) struct Wanted {
     addresses: HostAddresses,
     /// True if the node has reported the port as taken.
     was_taken: bool,
+    /// True if a container of podman or CNI has the port.
+    is_of_runtime: bool,
 }
 
 /// Returns the ports that select node `me`.
@@ -46,7 +48,8 @@ pub(super) fn wanted(state: &State, me: NodeId) -> BTreeMap<Port, Wanted> {
     for (_, published) in state.published() {
         if ports.contains(&published.port) {
             let was_taken = state.links_on(me).any(|link| link.taken.contains(&published.port));
-            wanted.insert(published.port, Wanted { addresses: published.addresses.clone(), was_taken });
+            let is_of_runtime = is_port_of_runtime(state, me, published);
+            wanted.insert(published.port, Wanted { addresses: published.addresses.clone(), was_taken, is_of_runtime });
         }
     }
     wanted
@@ -130,13 +133,16 @@ impl Ports {
 
         // Beyond this number of sockets, further ports keep only their anchors and their named addresses.
         let budget = getrlimit(Resource::RLIMIT_NOFILE).map_or(0, |(files, _)| files as usize / 4);
-        for (position, (port, Wanted { addresses, was_taken })) in wanted.into_iter().enumerate() {
+        for (position, (port, Wanted { addresses, was_taken, is_of_runtime })) in wanted.into_iter().enumerate() {
             let keeps_all = position * self.local.len() < budget;
             let claims = claims(&addresses, &self.local, keeps_all);
 
             // A new port may be held at once, unless the node has reported the port as taken.
             let free_from = if was_taken { now + BOOT_TIME } else { now };
-            let hold = before.remove(&port).unwrap_or(Hold::Taken(free_from));
+            let hold = match before.remove(&port).unwrap_or(Hold::Taken(free_from)) {
+                Hold::Taken(_) if is_of_runtime => Hold::Taken(now + RESTART_TIME),
+                hold => hold,
+            };
             self.holds.insert(port, hold.renewed(port, &claims, now));
         }
 

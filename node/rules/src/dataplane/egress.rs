@@ -6,17 +6,24 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use ipnet::{IpNet, Ipv4Net, Ipv6Net};
 use pontoon_model::id::{EndpointId, Mac, NodeId};
 use pontoon_model::object::{Endpoint, HostRoute, Node, Placement};
-use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::observed::{Forwarding6, HostFacts};
+use crate::containers::engine_ports::EnginePorts;
 
 /// Bridge through which Docker's containers on overlay networks connect to the outside.
 pub const DOCKER_GATEWAY: &str = "docker_gwbridge";
 
 /// Name of the interface that leads a container of the engine to the outside over IPv6. Engines use the names `ethN`.
 const IPV6_IFNAME: &str = "pontoon6";
+
+/// Name of the interface that leads a container of podman or CNI to the outside.
+#[doc(hidden)]
+pub const RUNTIME_IFNAME: &str = "pontoon0";
+
+/// Increase of the metric that leaves the preferred default route to an engine's bridge. Podman's bridges have 100.
+const BEHIND_BRIDGES: u32 = 1024;
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;
@@ -35,6 +42,17 @@ pub(crate) struct Egress {
     pub(crate) addresses: BTreeMap<IpNet, IpAddr>,
     /// Increase of the metric of the default routes. An engine fails to add a route if the usual metric is taken.
     pub(crate) added_metric: u32,
+    /// Ports of `-p` that the daemon forwards to the interface.
+    pub(crate) ports: Vec<EnginePorts>,
+    /// False if a table isolates the bridge's port, in place of the port's own flag.
+    pub(crate) isolated: bool,
+}
+
+impl Egress {
+    /// Returns the address to which ports of `-p` lead. `None`: the interface lacks their family.
+    pub(crate) fn address_for(&self, ports: &EnginePorts) -> Option<IpAddr> {
+        self.addresses.values().copied().find(|own| own.is_ipv4() == ports.address.is_ipv4())
+    }
 }
 
 /// Returns the interfaces on a node's gateway bridge. Containers of the engine get no interface on a host that cannot
@@ -43,6 +61,7 @@ pub(crate) fn interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<E
     let mtu = gateway_mtu(facts);
     let running = state.endpoints_of_node(node.id).filter(|endpoint| endpoint.is_up());
     let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| attached_interface(node, endpoint, mtu)).collect();
+    interfaces.extend(runtime_interfaces(state, node, facts));
 
     if facts.forwarding6 != Forwarding6::Off && !facts.gateway_taken {
         for endpoint in lacking_ipv6(state, node.id, facts) {
@@ -66,17 +85,96 @@ fn attached_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egre
     }
 
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: egress.ifname.clone() };
+    Some(numbered_interface(endpoint.id, placement, &node.egress_subnets, egress.host, mtu))
+}
+
+/// Returns an interface with the same host number in each subnet.
+fn numbered_interface(endpoint: EndpointId, placement: Placement, subnets: &[IpNet], host: u32, mtu: u32) -> Egress {
     let addresses: BTreeMap<_, _> =
-        node.egress_subnets.iter().filter_map(|subnet| Some((*subnet, host_of(*subnet, egress.host)?))).collect();
+        subnets.iter().filter_map(|subnet| Some((*subnet, host_of(*subnet, host)?))).collect();
 
     // IPv4 subnets sort before IPv6 subnets.
     let mac = Mac::of_ipv4(match addresses.values().next() {
         Some(IpAddr::V4(address)) => *address,
         // Without an IPv4 subnet, Docker's default subnet gives a unique MAC.
-        _ => Ipv4Addr::from(u32::from(DOCKER_DEFAULT_SUBNET).wrapping_add(egress.host)),
+        _ => Ipv4Addr::from(u32::from(DOCKER_DEFAULT_SUBNET).wrapping_add(host)),
     });
 
-    Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 0 })
+    Egress { endpoint, placement, mac, mtu, addresses, added_metric: 0, ports: Vec::new(), isolated: true }
+}
+
+/// Returns one interface for each sandbox of podman and CNI that has a network with a way out.
+fn runtime_interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egress> {
+    let mut sandboxes = BTreeMap::<&String, Vec<&Endpoint>>::new();
+    for endpoint in state.endpoints_of_node(node.id).filter(|own| own.egress_host.is_some() && own.is_up()) {
+        if let Some(sandbox) = endpoint.sandbox() {
+            sandboxes.entry(&sandbox.key).or_default().push(endpoint);
+        }
+    }
+    if sandboxes.is_empty() {
+        return Vec::new();
+    }
+
+    let subnets = runtime_subnets(state, node, facts);
+    sandboxes.values().filter_map(|endpoints| runtime_interface(endpoints, subnets.clone(), facts)).collect()
+}
+
+/// Returns the subnets of the gateway bridge. A container can start while the log takes no report of the node. If the
+/// reported subnet is missing, or another bridge has taken it, the result is the subnet of the next report.
+fn runtime_subnets(state: &State, node: &Node, facts: &HostFacts) -> Vec<IpNet> {
+    let overlays: Vec<IpNet> = state.networks.values().flat_map(|own| &own.subnets).map(|subnet| subnet.cidr).collect();
+    let reported = |is_ipv4| node.egress_subnets.iter().copied().find(|subnet| subnet.addr().is_ipv4() == is_ipv4);
+
+    // The containers of `pontoon attach` always have the reported subnet, and the bridge has only one.
+    let is_fixed = state.endpoints_of_node(node.id).any(|own| own.egress.is_some());
+    let usable = |own: &IpNet| is_fixed || facts.gateway_subnets.contains(own) || is_free(*own, facts, &overlays);
+
+    let v4 = reported(true).filter(usable).or_else(|| choose(facts, &[], &overlays));
+    let v6 = reported(false).or_else(|| Some(choose6(state.cluster.as_ref()?.pool6, node.id)));
+    v4.into_iter().chain(v6).collect()
+}
+
+/// Returns the interface for the endpoints of one sandbox. As on a bridge, only a network with IPv6 brings IPv6.
+fn runtime_interface(endpoints: &[&Endpoint], mut subnets: Vec<IpNet>, facts: &HostFacts) -> Option<Egress> {
+    // Engines count their interfaces upwards, so a further network leaves the interface with its endpoint.
+    let placed = endpoints.iter().filter_map(|own| Some((*own, own.placement.as_ref()?)));
+    let (first, Placement { sandbox, .. }) = placed.min_by_key(|&(_, at)| (at.ifname.len(), &at.ifname))?;
+
+    let has_ipv6 = facts.forwarding6 != Forwarding6::Off
+        && endpoints.iter().any(|own| own.addresses.iter().any(IpAddr::is_ipv6))
+        && endpoints.iter().all(|own| !own.ipv6_off);
+    subnets.retain(|subnet| has_ipv6 || subnet.addr().is_ipv4());
+
+    let placement = Placement { sandbox: sandbox.clone(), ifname: RUNTIME_IFNAME.to_owned() };
+    let interface = numbered_interface(first.id, placement, &subnets, first.egress_host?, gateway_mtu(facts));
+
+    // Podman gives all ports to each network of a container.
+    let texts: BTreeSet<&String> = endpoints.iter().flat_map(|own| &own.ports).collect();
+    let mut ports: Vec<EnginePorts> = texts.into_iter().filter_map(|text| EnginePorts::parse(text)).collect();
+    ports.retain(|own| !facts.gateway_taken && interface.address_for(own).is_some());
+
+    let isolated = ports.is_empty() || facts.unguarded.is_some();
+    Some(Egress { added_metric: BEHIND_BRIDGES, ports, isolated, ..interface })
+}
+
+/// Returns a note for each container of podman or CNI with a port that has only IPv6, and so does not work.
+pub(crate) fn closed_port_notes(state: &State, me: NodeId, interfaces: &[Egress]) -> BTreeSet<String> {
+    let note = |endpoint: &Endpoint| {
+        let open =
+            interfaces.iter().filter(|own| endpoint.is_in(&own.placement.sandbox.key)).flat_map(|own| &own.ports);
+        let closed = EnginePorts::of(endpoint)
+            .filter(|wanted| wanted.address.is_ipv6())
+            .find(|wanted| !open.clone().any(|own| own.protocol == wanted.protocol && own.ports == wanted.ports))?;
+
+        Some(format!(
+            "the port {closed} of container {} needs IPv6 on its network, and a host that forwards IPv6; use an \
+             IPv4 address for the port",
+            endpoint.name
+        ))
+    };
+
+    // An internal network closes the ports on purpose, and a bridge beside it may serve them.
+    state.endpoints_of_node(me).filter(|own| own.egress_host.is_some() && own.is_up()).filter_map(note).collect()
 }
 
 /// Returns the IPv6 interface of a container of the engine. The endpoint's id makes the MAC and the address unique.
@@ -88,7 +186,16 @@ fn engine_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress
         [node.egress_subnets.iter().find_map(|subnet| Some((*subnet, ipv6_with_mac(*subnet, mac)?)))?].into();
     let placement = Placement { sandbox: endpoint.sandbox()?.clone(), ifname: IPV6_IFNAME.to_owned() };
 
-    Some(Egress { endpoint: endpoint.id, placement, mac, mtu, addresses, added_metric: 1024 })
+    Some(Egress {
+        endpoint: endpoint.id,
+        placement,
+        mac,
+        mtu,
+        addresses,
+        added_metric: BEHIND_BRIDGES,
+        ports: Vec::new(),
+        isolated: true,
+    })
 }
 
 /// Returns the address in a subnet whose last six bytes are the MAC. `None`: the subnet is one of IPv4.
@@ -100,7 +207,7 @@ fn ipv6_with_mac(subnet: IpNet, mac: Mac) -> Option<IpAddr> {
     Some(IpAddr::from(octets))
 }
 
-/// Returns one endpoint for each container of the engine that should reach the outside over IPv6, unless
+/// Returns one endpoint for each container of Docker that should reach the outside over IPv6, unless
 /// `docker_gwbridge` has IPv6.
 pub(crate) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) -> Vec<&'a Endpoint> {
     if facts.routes.iter().any(|route| route.device == DOCKER_GATEWAY && route.destination.addr().is_ipv6()) {
@@ -119,7 +226,7 @@ pub(crate) fn lacking_ipv6<'a>(state: &'a State, me: NodeId, facts: &HostFacts) 
 
     let mut lacking = Vec::new();
     for endpoint in state.endpoints_of_node(me) {
-        let needs_ipv6 = endpoint.owner() == Owner::Engine
+        let needs_ipv6 = endpoint.is_of_docker()
             && endpoint.used_addresses().any(|address| address.is_ipv6())
             && state.networks.get(&endpoint.network).is_some_and(|network| !network.internal);
 

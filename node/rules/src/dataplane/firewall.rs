@@ -60,15 +60,33 @@ struct FamilySets {
     clear: Set,
 }
 
+/// Outside clients that may reach the ports of podman and CNI.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum PortClients {
+    /// The host has no such port.
+    Nobody,
+    /// Only clients with IPv4: see [`forward::HostFilter::port_clients`].
+    Ipv4,
+    /// Clients of both families.
+    All,
+}
+
 impl Firewall {
     /// Returns the table with these properties, for a host without [`SidePaths`].
     pub fn table(&self) -> Table {
         self.table_with(&SidePaths::default())
     }
 
-    /// Returns the table with these properties.
+    /// Returns the table with these properties, for a host without ports of podman and CNI.
     pub fn table_with(&self, side_paths: &SidePaths) -> Table {
-        let rules = [self.incoming(side_paths), self.outgoing(), self.forwarded(), self.nat()].concat();
+        self.table_for(side_paths, PortClients::Nobody)
+    }
+
+    /// Returns the table with these properties.
+    #[doc(hidden)]
+    pub fn table_for(&self, side_paths: &SidePaths, clients: PortClients) -> Table {
+        let rules = [self.incoming(side_paths), self.outgoing(), self.forwarded(clients), self.nat()].concat();
         let mut table = Table::new(Place::Host, nft::Family::Inet, TITLE, Vec::new(), rules);
 
         add_set(&mut table, Set::new("vnis", &[Type::Word]).with_room_for(self.vnis.len()), vni_keys(&self.vnis));
@@ -223,13 +241,13 @@ impl Firewall {
     ///    does not become a router.
     ///
     /// Without egress and host links, no rule makes the kernel track connections.
-    fn forwarded(&self) -> String {
+    fn forwarded(&self, clients: PortClients) -> String {
         const DROP_OPENED: &str = "
         meta nfproto ipv4 iifname @opened4 ct state invalid,new,untracked drop
         meta nfproto ipv6 iifname @opened6 ct state invalid,new,untracked drop";
 
         let port = self.vxlan_port;
-        let egress = if self.egress.is_empty() { String::new() } else { self.gateway_rules() };
+        let egress = if self.egress.is_empty() { String::new() } else { self.gateway_rules(clients) };
         let links = match &self.links {
             Some(links) => format!("\n        iifname \"{links}\" accept\n        oifname \"{links}\" accept"),
             None => String::new(),
@@ -255,10 +273,19 @@ impl Firewall {
     /// 4. Accepts all other packets from containers.
     /// 5. Accepts replies to containers.
     /// 6. Drops all other packets to containers.
-    fn gateway_rules(&self) -> String {
+    ///
+    /// The connections to the ports of podman and CNI come before all these rules.
+    fn gateway_rules(&self, clients: PortClients) -> String {
         let gateway = &self.gateway;
+        let accept = |condition: &str| format!("\n        oifname \"{gateway}\" {condition}ct status dnat accept");
+        let ports = match clients {
+            PortClients::Nobody => String::new(),
+            PortClients::Ipv4 => accept("meta nfproto ipv4 ") + &accept(&format!("iifname \"{gateway}\" ")),
+            PortClients::All => accept(""),
+        };
+
         format!(
-            r#"
+            r#"{ports}
         iifname "{gateway}" oifname "{gateway}" drop
         iifname "{gateway}" ct status dnat accept
         iifname "{gateway}" oifname @inside meta nfproto ipv6 drop

@@ -33,6 +33,12 @@ impl KernelNames {
         format!("{}_services", self.table())
     }
 
+    /// Returns the name of the host's tables for the ports of podman and CNI. No [`Self::table`] has a dot.
+    #[doc(hidden)]
+    pub fn port_table(&self) -> String {
+        format!("{}.ports", self.table())
+    }
+
     /// Returns the comment that marks the daemon's rules in the chains of iptables.
     pub fn mark(&self) -> String {
         format!("pontoon:{}", self.netns)

@@ -604,6 +604,8 @@ impl Object {
         match self {
             // Only the tables of services have a single family.
             Self::Table(table) if matches!(table.family, nft::Family::Ip | nft::Family::Ip6) => Scope::Services,
+            // The host's other tables forward the ports of podman and CNI.
+            Self::Table(table) if table.place == Place::Host => Scope::Egress,
             Self::DockerForward(_) | Self::ReturnPath(_) | Self::LinkRoute(_) => Scope::Services,
             Self::Namespace(_) | Self::Firewall(_) | Self::Guard(_) | Self::Table(_) => Scope::Node,
             Self::DockerUser(_) | Self::Forwarding(_) => Scope::Egress,

@@ -59,9 +59,16 @@ pub struct End {
     node: String,
     /// The endpoint's address in the tested family.
     address: IpAddr,
+    /// True if the daemon answers the container's queries.
+    gets_names: bool,
 }
 
 impl End {
+    /// Returns whether the daemon answers at the address of each name server, and not only at Docker's resolver.
+    fn has_names_at_any_server(&self) -> bool {
+        self.gets_names && !self.endpoint.is_of_docker()
+    }
+
     fn waypoint(&self) -> Waypoint {
         Waypoint::of(&self.endpoint, &self.node)
     }
@@ -161,7 +168,7 @@ impl ContainerPair {
             probed.extend(self.service.iter().map(|service| service.address.to_string()));
         }
 
-        let resolves = client.endpoint.owner().gets_dns() && question.to.address.is_none();
+        let resolves = client.gets_names && question.to.address.is_none();
         let name = if resolves { question.to.name.clone() } else { String::new() };
         let Probing { probe, .. } = self.probing(question);
         let for_client = v1::EndQuestion {

@@ -54,6 +54,7 @@ use crate::dataplane::nft::Elements;
 use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
 use crate::dataplane::observed::HostFacts;
 use crate::dataplane::relay::PathChoices;
+use crate::dataplane::runtime_ports::RuntimePorts;
 use crate::dataplane::{egress, fast_path};
 use crate::features::policy::permits::Permit;
 use crate::features::policy::table::add_permit;
@@ -179,15 +180,17 @@ impl Inputs {
         };
         // The gateway bridge belongs to the host, and the interfaces on the bridge belong to their endpoints.
         let egress = egress::interfaces(state, node, facts);
+        let ports = RuntimePorts::of(&egress);
 
         inputs.host.add(tunnels::objects(&site, paths));
-        let mut host_part = host::objects(&site, &egress);
+        let mut host_part = host::objects(&site, &egress, &ports);
 
         inputs.networks = network::objects(&site);
         inputs.endpoints = endpoint::inputs(&site, egress, &mut host_part.notes);
         // This call extends the networks and the endpoints, and so comes after both.
         inputs.add_access(&site, service_facts);
-        inputs.services = ServiceInputs::of(&site, service_facts, ending, &mut host_part);
+        inputs.services =
+            ServiceInputs::of(&site, service_facts, ending, &mut host_part).with_runtime_ports(ports, facts);
 
         // Every pass includes the host, so a pass has the notes of a network even if it omits the network.
         let network_notes = inputs.networks.values().flat_map(|part| &part.notes);
@@ -277,6 +280,13 @@ impl Site<'_> {
     /// Returns whether this node's engine has a network of the cluster.
     fn has_engine(&self) -> bool {
         self.state.networks.keys().any(|network| self.state.engine_networks.contains_key(&(*network, self.node.id)))
+    }
+
+    /// Returns whether this node has a block for podman or CNI, and no Docker.
+    fn has_only_runtimes(&self) -> bool {
+        let mut blocks =
+            self.state.networks.keys().filter_map(|network| self.state.blocks.get(&(*network, self.node.id)));
+        self.node.engine.is_none() && blocks.any(|block| !block.without_engine && block.removed.is_none())
     }
 }
 

@@ -49,6 +49,8 @@ impl Mark {
         }
 
         match object {
+            // Every pass has all elements of the host's tables.
+            Object::Table(table) if table.place == Place::Host => None,
             // A new table needs the elements of all scopes.
             Object::Namespace(_) | Object::Table(_) | Object::Guard(_) => Some(Self::Everything),
             Object::Bridge(bridge) => match bridge.purpose {

@@ -5,10 +5,10 @@ use std::mem;
 
 use pontoon_rules::dataplane::desired::{Desired, Extent};
 use pontoon_rules::dataplane::firewall::forward::Passage;
-use pontoon_rules::dataplane::guard;
 use pontoon_rules::dataplane::nft::{Family, Table};
 use pontoon_rules::dataplane::object::{DockerUser, Firewall, Guard, Key, Object, Place};
 use pontoon_rules::dataplane::observed::{Observed, SandboxState};
+use pontoon_rules::dataplane::{guard, runtime_ports};
 use pontoon_rules::features::services::has_zones;
 use pontoon_store::model::object::Sandbox;
 
@@ -19,14 +19,16 @@ use crate::kernel::socket::Netlink;
 use crate::kernel::{netns, return_path, sysctl};
 
 impl Linux {
-    /// Calls `work` with the tables of a namespace.
+    /// Calls `work` with the tables of a namespace that include a family.
     fn with_tables<T>(
         &mut self,
         place: &Place,
+        family: Family,
         work: impl FnOnce(&mut Tables, &mut Shapes) -> Result<T, KernelError>,
     ) -> Result<T, KernelError> {
         let name = self.names.table();
         match place {
+            _ if runtime_ports::has_table_at(place, family) => work(&mut self.port_tables, &mut self.shapes),
             Place::Host => work(&mut self.host_tables, &mut self.shapes),
             Place::Overlay => {
                 let tables = match self.overlay_tables.take() {
@@ -47,7 +49,9 @@ impl Linux {
             self.guard_rules = Some(table.without_elements());
         }
 
-        let mut found = Vec::new();
+        self.host_tables.follow_ports(desired.objects.contains_key(&runtime_ports::KEY), &self.names)?;
+
+        let mut found = self.observe_in(&Place::Host, runtime_ports::FAMILIES, desired)?;
         if let Some(rules) = self.host_tables.observe_passage(Passage::Gateway, &self.names, &mut self.shapes)? {
             found.push(Object::DockerUser(rules));
         }
@@ -80,7 +84,7 @@ impl Linux {
         families: [Family; 2],
         desired: &Desired,
     ) -> Result<Vec<Object>, KernelError> {
-        self.with_tables(place, |tables, shapes| {
+        self.with_tables(place, families[0], |tables, shapes| {
             let mut found = Vec::new();
             for family in families {
                 let unwanted = Table::without_rules(place.clone(), family, "former");
@@ -152,7 +156,7 @@ impl Linux {
         if self.overlay.is_none() || self.guard_support().unguarded.is_some() {
             return Ok(BTreeMap::new());
         }
-        self.with_tables(&Place::Overlay, |tables, _| tables.forged())
+        self.with_tables(&Place::Overlay, Family::Bridge, |tables, _| tables.forged())
     }
 
     /// Returns the netlink socket of our namespace, if the guard keeps the containers from the namespace's sockets.
@@ -172,7 +176,9 @@ impl Linux {
     /// Returns whether our namespace has a table with the rules of `wanted`.
     fn overlay_has_rules(&mut self, wanted: &Table) -> Result<bool, KernelError> {
         let rules_only = Extent { only: true, ..Extent::default() };
-        let found = self.with_tables(&Place::Overlay, |tables, shapes| tables.observe(wanted, &rules_only, shapes))?;
+        let found = self.with_tables(&Place::Overlay, wanted.family, |tables, shapes| {
+            tables.observe(wanted, &rules_only, shapes)
+        })?;
         Ok(found.as_ref() == Some(wanted))
     }
 
@@ -191,7 +197,7 @@ impl Linux {
     /// Writes a table. New rules in a container also get the sysctls that the rules need.
     pub(in crate::kernel) fn write_table(&mut self, from: Option<&Object>, to: &Table) -> Result<(), KernelError> {
         let from = if let Some(Object::Table(from)) = from { Some(from.as_ref()) } else { None };
-        self.with_tables(&to.place, |tables, shapes| tables.write(from, to, shapes))?;
+        self.with_tables(&to.place, to.family, |tables, shapes| tables.write(from, to, shapes))?;
 
         let has_new_rules = from.is_none_or(|from| from.altered.is_some());
         if let Place::Sandbox(sandbox) = &to.place
@@ -209,7 +215,7 @@ impl Linux {
     }
 
     pub(in crate::kernel) fn remove_table(&mut self, place: &Place, family: Family) -> Result<(), KernelError> {
-        self.with_tables(place, |tables, _| tables.remove(family))
+        self.with_tables(place, family, |tables, _| tables.remove(family))
     }
 
     /// Writes both tables of a guard in the form of earlier releases.

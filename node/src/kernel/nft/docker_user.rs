@@ -1,6 +1,7 @@
 //! Reads and writes the daemon's rules in the table `filter` of iptables. A comment marks the rules.
 //! [`pontoon_rules::dataplane::firewall::forward`] chooses the rules.
 
+use pontoon_rules::dataplane::firewall::PortClients;
 use pontoon_rules::dataplane::firewall::forward::{DOCKER_USER, ForwardRule, HostFilter, Passage};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::nft::{Family, Table};
@@ -19,7 +20,7 @@ use crate::kernel::uapi::{
 
 const FORWARD: &str = "FORWARD";
 /// First chain of ufw after the user's rules. From here on, ufw logs each packet as blocked, and applies its default.
-const UFW_DEFAULTS: &str = "ufw-after-logging-forward";
+const UFW_DEFAULTS: [&str; 2] = ["ufw-after-logging-forward", "ufw6-after-logging-forward"];
 const FAMILIES: [Family; 2] = [Family::Ip, Family::Ip6];
 
 /// Path from an expression to the chain of its verdict.
@@ -37,8 +38,10 @@ struct FilterListing {
     docker_jump: Option<u64>,
     /// Handle of the rule that ends `FORWARD` for the packets that Docker has not accepted.
     last_refusal: Option<u64>,
-    /// True if a rule of ours stands behind that rule.
-    is_shadowed: bool,
+    /// True if a rule of ours stands behind that rule, or lets the clients of ports skip foreign rules.
+    is_misplaced: bool,
+    /// True if the passage is the gateway bridge, and has ports. Its way in then comes last, as that of the links does.
+    has_ports: bool,
     /// The daemon's rules for the passage.
     ours: Vec<Answer>,
 }
@@ -54,6 +57,16 @@ impl Tables {
         Ok(false)
     }
 
+    /// Fits the later reads and writes of the firewall and of `FORWARD` to the ports of podman and CNI.
+    pub(in crate::kernel) fn follow_ports(&mut self, has_ports: bool, names: &KernelNames) -> Result<(), KernelError> {
+        self.port_clients = if has_ports { PortClients::Ipv4 } else { PortClients::Nobody };
+        if has_ports {
+            let ipv6 = self.list_filter(Family::Ip6, Passage::Gateway, names)?;
+            self.port_clients = ipv6.filter.port_clients(ipv6.last_refusal.is_some());
+        }
+        Ok(())
+    }
+
     fn filter_chains(&mut self, family: Family) -> Result<Vec<Answer>, KernelError> {
         self.socket.list(Get::Chain, family, "filter", None).map_err(failed("list Docker's chains"))
     }
@@ -64,17 +77,17 @@ impl Tables {
         Ok(rules.into_iter().filter(|rule| rule.text(NFTA_RULE_CHAIN) == chain).collect())
     }
 
-    /// Returns the position of the first rule for IPv4 that refuses all packets, or leads to a chain with such an end.
-    fn first_refusal(&mut self, rules: &[Answer]) -> Result<Option<usize>, KernelError> {
+    /// Returns the position of the first rule that refuses all packets, or leads to a chain with such an end.
+    fn first_refusal(&mut self, family: Family, rules: &[Answer]) -> Result<Option<usize>, KernelError> {
         let last_of_docker = rules.iter().rposition(opens_ports).unwrap_or(rules.len());
 
         for (position, rule) in rules.iter().enumerate() {
             let refuses = match plain_jump(rule).filter(|_| position > last_of_docker) {
-                Some(chain) if chain == UFW_DEFAULTS => true,
-                Some(chain) if chain.starts_with("DOCKER") || chain.starts_with("ufw-") => false,
+                Some(chain) if UFW_DEFAULTS.contains(&chain.as_str()) => true,
+                Some(chain) if ["DOCKER", "ufw-", "ufw6-"].iter().any(|own| chain.starts_with(own)) => false,
                 Some(chain) => {
                     // A chain that returns some packets is a filter, such as a list of allowed countries.
-                    let inner = self.filter_rules(Family::Ip, &chain)?;
+                    let inner = self.filter_rules(family, &chain)?;
                     inner.last().is_some_and(refuses_all) && !inner.iter().any(returns)
                 }
                 None => refuses_all(rule),
@@ -95,15 +108,20 @@ impl Tables {
         let mut rules = self.filter_rules(family, FORWARD)?;
         let docker_jump = rules.iter().find(|rule| is_docker_jump(rule)).map(|rule| rule.number(NFTA_RULE_HANDLE));
 
+        let has_ports = passage == Passage::Gateway && self.port_clients != PortClients::Nobody;
         // Over IPv6, `-p` goes through a proxy, which such a host usually closes in `INPUT`.
-        let refusal =
-            if family == Family::Ip && passage == Passage::Links { self.first_refusal(&rules)? } else { None };
+        let refusal = if has_ports || (family == Family::Ip && passage == Passage::Links) {
+            self.first_refusal(family, &rules)?
+        } else {
+            None
+        };
         let unreached = match refusal {
             Some(position) => from_last_refusal(&rules, position),
             None => &[],
         };
         let last_refusal = unreached.first().map(|rule| rule.number(NFTA_RULE_HANDLE));
         let is_shadowed = unreached.iter().any(|rule| passage_of(rule, names) == Some(passage));
+        let is_early = has_ports && skips_foreign_rules(&rules[..rules.len() - unreached.len()], names);
 
         // Earlier releases have left the accepts of the gateway bridge in `DOCKER-USER`.
         if passage == Passage::Gateway {
@@ -126,7 +144,8 @@ impl Tables {
             has_forward_chain: chain(FORWARD).is_some(),
             docker_jump,
             last_refusal,
-            is_shadowed,
+            is_misplaced: is_shadowed || is_early,
+            has_ports,
             ours: rules,
         })
     }
@@ -152,7 +171,7 @@ impl Tables {
         let shape = shapes.of(&sample(&found, &names.mark()))?;
         for listing in listings {
             let rules: Option<Vec<ForwardRule>> = listing.ours.iter().map(|rule| identify(rule, shape)).collect();
-            found.complete &= rules == Some(listing.filter.rules(passage)) && !listing.is_shadowed;
+            found.complete &= rules == Some(listing.filter.rules(passage)) && !listing.is_misplaced;
         }
         Ok(Some(found))
     }
@@ -190,6 +209,8 @@ impl FilterListing {
     fn additions(&self, passage: Passage, interfaces: &DockerUser, mark: &str) -> String {
         let chain = format!("{} filter {FORWARD}", self.filter.family);
         let rules = self.filter.rules(passage);
+        let comes_last =
+            |rule: ForwardRule| rule.comes_last(passage) || (self.has_ports && rule == ForwardRule::AcceptInbound);
         let mut script = String::new();
 
         // iptables creates a built-in chain only at its first use.
@@ -202,7 +223,7 @@ impl FilterListing {
             Some(handle) => format!("add rule {chain} position {handle}"),
             None => format!("insert rule {chain}"),
         };
-        for rule in rules.iter().rev().filter(|rule| !rule.comes_last(passage)) {
+        for rule in rules.iter().rev().filter(|rule| !comes_last(**rule)) {
             script += &format!("{insert} {}\n", rule.text(interfaces, mark));
         }
 
@@ -210,11 +231,19 @@ impl FilterListing {
             Some(handle) => format!("insert rule {chain} position {handle}"),
             None => format!("add rule {chain}"),
         };
-        for rule in rules.iter().filter(|rule| rule.comes_last(passage)) {
+        for rule in rules.iter().filter(|rule| comes_last(**rule)) {
             script += &format!("{append} {}\n", rule.text(interfaces, mark));
         }
         script
     }
+}
+
+/// Returns whether both accepts of the gateway bridge stand together, and a foreign rule follows.
+fn skips_foreign_rules(rules: &[Answer], names: &KernelNames) -> bool {
+    let is_accept = |rule: &Answer| passage_of(rule, names) == Some(Passage::Gateway) && is_forward_accept(rule);
+    let accepts = rules.windows(2).position(|pair| pair.iter().all(is_accept));
+
+    accepts.is_some_and(|position| rules[position..].iter().any(|rule| passage_of(rule, names).is_none()))
 }
 
 /// Returns a table with all rules that a passage can have.

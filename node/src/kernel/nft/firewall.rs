@@ -27,7 +27,7 @@ impl Tables {
         shapes: &mut Shapes,
     ) -> Result<Option<Firewall>, KernelError> {
         let table = match wanted {
-            Some(firewall) => firewall.table_with(side_paths),
+            Some(firewall) => firewall.table_for(side_paths, self.port_clients),
             None => Table::without_rules(Place::Host, Family::Inet, TITLE),
         };
         let Some(found) = self.observe(&table, &Extent::default(), shapes)? else { return Ok(None) };
@@ -45,7 +45,7 @@ impl Tables {
         side_paths: &SidePaths,
         shapes: &mut Shapes,
     ) -> Result<(), KernelError> {
-        let table = firewall.table_with(side_paths);
+        let table = firewall.table_for(side_paths, self.port_clients);
         let found = self.observe(&table, &Extent::default(), shapes)?;
         self.write(found.as_ref(), &table, shapes)
     }

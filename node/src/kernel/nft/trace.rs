@@ -189,7 +189,7 @@ impl Trace {
     }
 
     fn is_own(&self, table: &str) -> bool {
-        table == self.names.table() || table == self.names.client_table()
+        table == self.names.table() || table == self.names.client_table() || table == self.names.port_table()
     }
 
     /// Describes a drop, with the commands that let the packets pass. Runs in the namespace.

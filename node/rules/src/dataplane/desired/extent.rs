@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pontoon_model::object::Sandbox;
 
 use super::Desired;
-use crate::dataplane::nft::{Element, Elements, Family};
+use crate::dataplane::nft::{Element, Elements};
 use crate::dataplane::object::{BridgeUse, Key, Object, Place, Station};
 use crate::dataplane::observed::Observed;
 
@@ -64,7 +64,7 @@ impl Extent {
     pub fn has_all_elements(&self, table: &Key) -> bool {
         match table {
             Key::Table(Place::Sandbox(sandbox), _) => self.clients.get(sandbox).is_none_or(|whole| *whole),
-            Key::Table(Place::Host, Family::Ip | Family::Ip6) => true,
+            Key::Table(Place::Host, _) => true,
             _ => !self.only,
         }
     }

@@ -6,6 +6,7 @@
 //! Two accepts undo the policy `DROP` that Docker sets. Without Docker's jump, the policy is the administrator's, and
 //! the daemon adds no accept.
 
+use super::PortClients;
 use crate::dataplane::nft::Family;
 use crate::dataplane::object::DockerUser;
 
@@ -90,6 +91,14 @@ impl HostFilter {
         };
 
         ForwardRule::ALL.into_iter().filter(is_needed).collect()
+    }
+
+    /// Returns the clients of the ports of podman and CNI, from the facts about IPv6. Beside Docker, the replies to
+    /// containers need our accept. On a host that closes IPv6, that accept must not open the ports too.
+    #[doc(hidden)]
+    pub fn port_clients(self, has_last_refusal: bool) -> PortClients {
+        let accepts = self.rules(Passage::Gateway).contains(&ForwardRule::AcceptInbound);
+        if accepts && (self.drops_input || has_last_refusal) { PortClients::Ipv4 } else { PortClients::All }
     }
 }
 

@@ -18,6 +18,7 @@ use super::probes::{self, Probing};
 use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names, until_failure};
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Waypoint};
+use crate::features::dns::gets_names;
 
 /// The word for a client outside the cluster. A container with this name takes precedence.
 const OUTSIDE: &str = "outside";
@@ -64,7 +65,7 @@ impl End {
     pub fn resolving(&self, name: &str) -> EndQuestion {
         let endpoint = self.endpoint.id.0;
         let peer_address = self.address.to_string();
-        let name = if self.endpoint.owner().gets_dns() { name.to_owned() } else { String::new() };
+        let name = if self.gets_names { name.to_owned() } else { String::new() };
 
         EndQuestion { endpoint, peer: endpoint, peer_address, name, ..EndQuestion::default() }
     }
@@ -95,7 +96,12 @@ impl ClusterFacts<'_> {
         let endpoint = *clients.iter().find(lacks_name)?.first()?;
 
         let node = self.node(endpoint).to_owned();
-        let client = End { endpoint: endpoint.clone(), node, address: *endpoint.addresses.first()? };
+        let client = End {
+            endpoint: endpoint.clone(),
+            node,
+            address: *endpoint.addresses.first()?,
+            gets_names: gets_names(self.state, endpoint),
+        };
         Some(CallSource::Container(Box::new(client)))
     }
 

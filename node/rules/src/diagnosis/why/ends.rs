@@ -18,7 +18,7 @@ use crate::containers::facts::ContainerFacts;
 use crate::containers::single;
 use crate::containers::workloads::on_all_networks;
 use crate::diagnosis::trace::TracePlan;
-use crate::features::dns::{Directory, OwnFacts};
+use crate::features::dns::{Directory, OwnFacts, gets_names};
 use crate::features::movable::rivals;
 use crate::features::policy::Policy;
 
@@ -290,6 +290,7 @@ impl<'a> ClusterFacts<'a> {
             endpoint.placement.clone().or_else(|| self.state.endpoints.get(&endpoint.id)?.placement.clone());
 
         Some(End {
+            gets_names: gets_names(self.state, endpoint),
             endpoint: Endpoint { placement, ..endpoint.clone() },
             node: self.node(endpoint).to_owned(),
             address: endpoint.used_addresses().find(|address| Family::of(*address) == family)?,

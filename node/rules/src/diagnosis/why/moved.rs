@@ -5,9 +5,9 @@ use std::net::IpAddr;
 use pontoon_model::object::{Endpoint, Family, Lease, LeaseState};
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
-use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::StepKind;
 
+use super::hosts::docker;
 use super::{CalledService, End, WalkStep};
 use crate::containers::compose::{lasting_name, without_number};
 use crate::containers::former;
@@ -44,8 +44,8 @@ pub(super) fn lost_address(state: &State, client: &End, server: &End) -> Option<
     );
     let cure = "restart a client that resolves the name only once, such as nginx; or give the server a service, whose \
                 address stays";
-    let restart = ShellCommand::new("docker restart").arg(&client.endpoint.name);
-    Some(WalkStep::failure(StepKind::Name, evidence, cure).run(&client.node, restart).tolerated(true))
+    let step = WalkStep::failure(StepKind::Name, evidence, cure);
+    Some(docker(step, "restart", &client.endpoint, &client.node).tolerated(true))
 }
 
 /// Returns the time at which a container with the server's name has left an address; `None` if one still runs there.

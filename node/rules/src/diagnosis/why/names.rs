@@ -20,6 +20,9 @@ const DNS_PORT: Port = Port { number: 53, protocol: Protocol::Udp };
 const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
                              create the container again; dns: in the compose file sets your own servers";
 
+/// Cure for a silent name server in a container of podman or CNI.
+const SILENT_CURE: &str = "repair that name server, or create the container again with another one";
+
 /// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a
 /// reason.
 pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFacts<'_>) -> WalkStep {
@@ -49,7 +52,7 @@ pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFa
             failure(evidence, cure).tolerated(right.is_some())
         }
         (Some(right), _) => resolved(client, name, &format!("{right}, for {server}"), found),
-        (None, _) if let Some(foreign) = foreign_server(found) => {
+        (None, _) if let Some(foreign) = foreign_server(client, found) => {
             let evidence =
                 format!("/etc/resolv.conf of {client} has the name server {foreign}, which does not know {server}");
             failure(evidence, RESOLVER_CURE)
@@ -72,11 +75,11 @@ fn failure(evidence: String, cure: &str) -> WalkStep {
 }
 
 /// Returns the name server that has answered in place of Docker's resolver, or that is the only one.
-fn foreign_server(found: &Resolution) -> Option<&String> {
+fn foreign_server<'a>(client: &End, found: &'a Resolution) -> Option<&'a String> {
     let mut asked = [&found.server].into_iter().chain(&found.silent).filter(|server| !server.is_empty());
     let has_docker = asked.clone().any(|server| server.parse() == Ok(RESOLVER));
 
-    if has_docker { None } else { asked.next() }
+    if has_docker || client.has_names_at_any_server() { None } else { asked.next() }
 }
 
 /// Returns the step for a name with a right address.
@@ -87,7 +90,8 @@ pub(super) fn resolved(client: &End, name: &str, address: &str, found: &Resoluti
     match found.silent.first() {
         Some(silent) => {
             let evidence = format!("each lookup of {client} first waits for the silent name server {silent}");
-            failure(evidence, RESOLVER_CURE).tolerated(true)
+            let cure = if client.has_names_at_any_server() { SILENT_CURE } else { RESOLVER_CURE };
+            failure(evidence, cure).tolerated(true)
         }
         None if found.unread.is_empty() => WalkStep::ok(StepKind::Name, evidence),
         None => WalkStep::untested(StepKind::Name, format!("{evidence}, unless its files differ: {}", found.unread)),
@@ -104,9 +108,10 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
 
     let probe = probes::to(silent, Some(DNS_PORT), false);
     let probing = Probing { client: client.waypoint(), probe, stages: Vec::new(), server: silent.to_string() };
-    let step = if silent == RESOLVER && found.refused.contains(&silent.to_string()) {
+    let is_docker = silent == RESOLVER && !client.has_names_at_any_server();
+    let step = if is_docker && found.refused.contains(&silent.to_string()) {
         without_resolver(client)
-    } else if silent == RESOLVER && !found.unanswered.is_empty() && !found.unanswered.eq_ignore_ascii_case(name) {
+    } else if is_docker && !found.unanswered.is_empty() && !found.unanswered.eq_ignore_ascii_case(name) {
         return silent_search(client, name, found);
     } else {
         failure(format!("the name server {silent} of {client} does not answer for {name}"), &cure)

@@ -1,13 +1,14 @@
 //! Tracked flows that outlast their backend. The kernel consults the rules only for the first packet of a flow.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::object::Sandbox;
 use pontoon_model::port::{HostAddresses, Port};
 
 use crate::containers::engine_ports::EnginePorts;
 use crate::dataplane::object::Place;
+use crate::dataplane::runtime_ports::RuntimePorts;
 
 /// A flow of UDP, an unanswered attempt of TCP, or a connection to a former address.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -46,6 +47,8 @@ pub struct Translations {
     pub(crate) former: BTreeSet<IpAddr>,
     /// Published ports that the host serves.
     pub(crate) ports: BTreeMap<Port, PortTarget>,
+    /// Ports of podman and CNI.
+    pub(crate) runtime_ports: RuntimePorts,
     /// Addresses of the host.
     pub(crate) local: Vec<IpAddr>,
     /// UDP ports of `docker run -p`, by their container.
@@ -67,6 +70,7 @@ impl Translations {
             earlier.local.into_iter().filter(|address| !self.local.contains(address)).collect();
         self.local.extend(former_addresses);
 
+        self.runtime_ports.follow(earlier.runtime_ports);
         self.places.extend(earlier.places);
         self.callers.extend(earlier.callers);
         self.shrunk.extend(earlier.shrunk);
@@ -104,9 +108,13 @@ impl Translations {
         self.engine_ports.get(sandbox).map_or(&[], Vec::as_slice)
     }
 
-    /// Returns whether a flow leads to another port of its backend than its published port does now.
+    /// Returns whether a flow leads to another port of its backend than its published port does now, or misses
+    /// the target of a port of podman or CNI.
     pub fn has_other_target(&self, place: &Place, flow: Flow, backend_port: u16) -> bool {
+        let reached = SocketAddr::new(flow.backend, backend_port);
+
         self.target(place, flow).is_some_and(|target| target.port != backend_port)
+            || (*place == Place::Host && self.runtime_ports.is_stale(flow.address, flow.port, reached, &self.local))
     }
 
     /// Returns the destination of the published port that a flow has called.

@@ -33,6 +33,7 @@ use pontoon_proto::HOST_DNS_PORT;
 
 use super::client::{Pools, pools_of};
 use super::table::{BUCKETS, Dialect, Pool, PoolMaps};
+use crate::containers::engine_ports::EnginePorts;
 use crate::dataplane::egress::overlaps;
 use crate::dataplane::firewall::AWAITS_ENGINE;
 use crate::dataplane::nft::{Set, Table, Type, Value};
@@ -51,6 +52,18 @@ pub fn wanted_ports(state: &State, me: NodeId) -> BTreeMap<NetworkId, BTreeSet<P
         }
     }
     wanted
+}
+
+/// Returns whether a container of podman or CNI on node `me` has a published port. An engine that uses CNI may bind no
+/// socket that would show this.
+#[doc(hidden)]
+pub fn is_port_of_runtime(state: &State, me: NodeId, published: &PublishedPort) -> bool {
+    let running = state.endpoints_of_node(me).filter(|own| own.egress_host.is_some() && own.is_up());
+    let shares_address = |ports: &EnginePorts| {
+        published.addresses.covers(ports.address) || published.addresses.listed().iter().any(|at| ports.answers_at(*at))
+    };
+
+    running.flat_map(EnginePorts::of).any(|ports| ports.target_of(published.port).is_some() && shares_address(&ports))
 }
 
 /// Checks that the address and the route of a new link take no traffic from the host's other interfaces.

@@ -76,6 +76,8 @@ struct Interface {
     has_subnet_routes: bool,
     /// The container's second interface, on the gateway bridge.
     egress: Option<Egress>,
+    /// True if the sandbox has one such interface for both families, which may belong to another endpoint.
+    shares_egress: bool,
 }
 
 /// Returns the inputs of all endpoints on the networks of this node.
@@ -180,6 +182,7 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         has_multicast_routes: multicast::has_routes(network, endpoint),
         has_subnet_routes: !endpoint.is_host() || is_exposed,
         egress,
+        shares_egress: endpoint.egress_host.is_some(),
     }
 }
 
@@ -206,6 +209,11 @@ impl EndpointInputs {
     /// Returns whether the state says that the container has switched IPv6 off. `None`: the container has no say.
     pub(super) fn ipv6_off(&self) -> Option<bool> {
         self.interface()?.ipv6_off
+    }
+
+    /// Returns whether the endpoint belongs to podman or CNI, and its network has a way out.
+    pub(super) fn shares_egress(&self) -> bool {
+        self.interface().is_some_and(|interface| interface.shares_egress)
     }
 
     /// Returns whether the endpoint's interface waits for an engine.
@@ -377,7 +385,7 @@ fn add_egress(part: &mut Part, names: &KernelNames, egress: &Egress) {
         endpoint,
         network: None,
         sandbox: Some(sandbox.clone()),
-        port: port(port_name.clone(), names.gateway.clone(), mtu, true),
+        port: Port { isolated: egress.isolated, ..port(port_name.clone(), names.gateway.clone(), mtu, true) },
         peer: Some(VethPeer { ifname: ifname.clone(), mac, mtu, up: true, ipv6: ipv6_mode(addresses.iter(), mtu) }),
         offer: None,
     })));

@@ -10,12 +10,13 @@ use pontoon_model::object::{Family, Network};
 
 use super::services::has_routed_clients;
 use super::{Part, Site};
-use crate::dataplane::egress::{Egress, gateway_mtu, host_of};
+use crate::dataplane::egress::{Egress, closed_port_notes, gateway_mtu, host_of};
 use crate::dataplane::firewall::guests;
 use crate::dataplane::guard::{self, CURE};
 use crate::dataplane::naming::KernelNames;
 use crate::dataplane::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
+use crate::dataplane::runtime_ports::RuntimePorts;
 use crate::dataplane::{probe, wireguard};
 use crate::features::preflight;
 
@@ -24,12 +25,17 @@ const NO_FORWARDING6: &str = "this kernel can forward IPv6 only for the whole ho
                               net.ipv6.conf.all.forwarding=1, or use Linux 6.17 or later";
 
 /// Returns the objects of the host, except the tunnels and the objects of services.
-pub(super) fn objects(site: &Site<'_>, egress: &[Egress]) -> Part {
+pub(super) fn objects(site: &Site<'_>, egress: &[Egress], ports: &RuntimePorts) -> Part {
     let mut part = Part::default();
     add_guard(&mut part, site);
 
     let egress_subnets = egress.iter().flat_map(|interface| interface.addresses.keys().copied()).collect();
     add_firewall(&mut part, site, &egress_subnets);
+
+    for table in ports.tables(site.names, site.facts.unguarded.is_none()) {
+        part.insert(Object::Table(Box::new(table)));
+    }
+    part.notes.extend(closed_port_notes(site.state, site.node.id, egress));
 
     part
 }
@@ -38,7 +44,8 @@ pub(super) fn objects(site: &Site<'_>, egress: &[Egress]) -> Part {
 /// creation would delay a container.
 fn add_guard(part: &mut Part, site: &Site<'_>) {
     let Site { state, node, facts, .. } = *site;
-    if site.local_networks.is_empty() && !site.has_engine() && wireguard::own(state, node.id).is_none() {
+    let has_engine = || site.has_engine() || site.has_only_runtimes();
+    if site.local_networks.is_empty() && !has_engine() && wireguard::own(state, node.id).is_none() {
         return;
     }
 

@@ -41,14 +41,29 @@ impl Inputs {
             let egress = Key::Veth(true, id);
 
             // An interface that a repair creates again gets the setting of the lost interface.
-            if is_off(observed, &overlay).unwrap_or(was_off) {
+            let is_overlay_off = is_off(observed, &overlay).unwrap_or(was_off);
+            if is_overlay_off {
                 switch_off(desired, &overlay);
-                switch_off(desired, &egress);
-                desired.objects.remove(&egress);
-                desired.objects.remove(&Key::Station(id));
-            } else if is_off(observed, &egress) == Some(true) {
-                switch_off(desired, &egress);
             }
+
+            match (self.endpoints[&id].shares_egress(), is_overlay_off) {
+                (true, true) => self.switch_shared_egress_off(desired, id),
+                (false, true) => {
+                    switch_off(desired, &egress);
+                    desired.objects.remove(&egress);
+                    desired.objects.remove(&Key::Station(id));
+                }
+                (false, false) if is_off(observed, &egress) == Some(true) => switch_off(desired, &egress),
+                (_, false) => {}
+            }
+        }
+    }
+
+    /// Switches IPv6 off on the way out of a runtime's container. The interface stays for IPv4.
+    fn switch_shared_egress_off(&self, desired: &mut Desired, id: EndpointId) {
+        let sandbox = self.endpoints[&id].sandbox();
+        for other in self.endpoints.values().filter(|other| other.shares_egress() && other.sandbox() == sandbox) {
+            switch_off(desired, &Key::Veth(true, other.id));
         }
     }
 }

@@ -10,7 +10,7 @@ use super::Inputs;
 use super::endpoint::EndpointInputs;
 use crate::dataplane::desired::{Desired, Extent};
 use crate::dataplane::naming::vxlan_name;
-use crate::dataplane::object::{BridgeUse, Key, Object, Scope};
+use crate::dataplane::object::{BridgeUse, Key, Object, Place, Scope};
 use crate::dataplane::observed::Observed;
 use crate::features::policy::permits::Permit;
 use crate::features::services::Translations;
@@ -362,6 +362,8 @@ impl Extent {
             }
 
             match object {
+                // Every pass has all elements of the host's tables.
+                Object::Table(table) if table.place == Place::Host => {}
                 Object::Table(table) => self.elements.entry(key.clone()).or_default().extend(table.elements.clone()),
                 Object::Station(station) if !self.stations.contains(station) && self.only => {
                     self.stations.push(station.clone())

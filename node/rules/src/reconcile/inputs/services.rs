@@ -18,7 +18,8 @@ use crate::containers::facts::ContainerFacts;
 use crate::containers::former;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{LinkInterface, LinkRoute, Object, Place, Scope};
-use crate::dataplane::observed::Forwarding6;
+use crate::dataplane::observed::{Forwarding6, HostFacts};
+use crate::dataplane::runtime_ports::{self, RuntimePorts};
 use crate::features::services::client::{Client, Interface, PoolKey, Pools, pools_of};
 use crate::features::services::host::{Host, Link};
 use crate::features::services::inbound::{Inbound, Ingress};
@@ -41,6 +42,8 @@ pub(super) struct ServiceInputs {
     port_pools: BTreeMap<Port, Pool>,
     /// Ports that the host serves.
     ports: BTreeMap<Port, PortTarget>,
+    /// Ports of podman and CNI, whose flows move as those of published ports do.
+    runtime_ports: RuntimePorts,
     /// Addresses of a host that serves ports.
     host_addresses: Vec<IpAddr>,
 }
@@ -120,6 +123,14 @@ impl ServiceInputs {
         inputs.add_host(site, facts, slots_for(largest_service), host);
         add_link_routes(site, ending, host);
         inputs
+    }
+
+    /// Adds the ports of podman and CNI.
+    pub(super) fn with_runtime_ports(mut self, ports: RuntimePorts, facts: &HostFacts) -> Self {
+        if ports != RuntimePorts::default() {
+            self.host_addresses = facts.addresses.iter().map(|address| address.addr()).collect();
+        }
+        Self { runtime_ports: ports, ..self }
     }
 
     /// Adds the pools of a network's services and published ports.
@@ -256,7 +267,9 @@ impl ServiceInputs {
             }
         }
 
-        if self.ports != old.ports {
+        let writes_ports =
+            |step: &Step| matches!(step.object(), Object::Table(table) if table.key() == runtime_ports::KEY);
+        if self.ports != old.ports || steps.iter().any(writes_ports) {
             places.insert(Place::Host);
         }
         if old.pools.is_empty() && !self.pools.is_empty() {
@@ -302,6 +315,7 @@ impl ServiceInputs {
             services: services.collect(),
             former: former.collect(),
             ports: self.ports.clone(),
+            runtime_ports: self.runtime_ports.clone(),
             local: self.host_addresses.clone(),
             ..Translations::default()
         }

@@ -277,11 +277,18 @@ impl Run<'_> {
     /// Changes the settings of our end of a veth pair.
     fn set_port(&mut self, old: Option<&Port>, veth: &Veth) -> Vec<KernelError> {
         let place = place_of_port(veth);
+        let mut port = options(old.is_some_and(|old| old.altered), veth.port.learning, veth.port.isolated);
+        if place == Place::Host {
+            // A container with ports of `-p` can call them itself.
+            port.retain(|option| !matches!(option, InfoBridgePort::HairpinMode(_)));
+            port.push(InfoBridgePort::HairpinMode(!veth.port.isolated));
+        }
+
         let mut errors = Vec::new();
         let settings = Settings {
             mtu: changed(old.map(|old| old.mtu), veth.port.mtu),
             master: self.master(&place, veth.port.bridge.as_deref(), &mut errors),
-            port: options(old.is_some_and(|old| old.altered), veth.port.learning, veth.port.isolated),
+            port,
             no_link_local: veth.port.silent,
             up: Some(veth.port.up),
             ..Settings::default()

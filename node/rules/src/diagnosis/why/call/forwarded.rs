@@ -1,9 +1,9 @@
 //! The steps from a port of `docker run -p` to its container.
 
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
-use pontoon_model::object::{Family, Node};
+use pontoon_model::object::{Endpoint, Family, Node};
 use pontoon_model::port::Port;
 use pontoon_proto::v1::{EndFacts, EndQuestion, StepKind};
 
@@ -43,15 +43,20 @@ impl ClusterFacts<'_> {
         // Several containers can have the port, each at another address.
         let (server, target, ports) = with_port.max_by_key(|(_, _, ports)| ports.answers_at(address))?;
 
+        let engine = if server.runtime.is_some() { server.owner_name() } else { "Docker" };
         // A router may translate the address of a question with a node.
-        let binding = if ports.answers_at(address) || question.to.node.is_some() {
+        let binding = if let Some(closed) = self.without_way_in(server, address) {
+            closed
+        } else if ports.answers_at(address) || question.to.node.is_some() {
             WalkStep::ok(
                 StepKind::Service,
-                format!("Docker's -p leads {port} to {target} of container {}", server.name),
+                format!("{engine}'s -p leads {port} to {target} of container {}", server.name),
             )
         } else {
-            let evidence =
-                format!("Docker's -p binds {port} of container {} to {}, not to {address}", server.name, ports.address);
+            let evidence = format!(
+                "{engine}'s -p binds {port} of container {} to {}, not to {address}",
+                server.name, ports.address
+            );
             WalkStep::failure(StepKind::Service, evidence, "publish the port at this address, or without an address")
         };
 
@@ -62,6 +67,20 @@ impl ClusterFacts<'_> {
         let internal_networks = self.state.networks.values().filter(|network| network.internal);
         let internal = internal_networks.flat_map(|network| &network.subnets).map(|subnet| subnet.cidr).collect();
         Some(Forwarded { binding, port, target, inner, pair, family: Family::of(address), internal })
+    }
+
+    /// Returns the failure for a container of podman or CNI whose networks carry no port in the family of an address.
+    fn without_way_in(&self, server: &Endpoint, address: IpAddr) -> Option<WalkStep> {
+        let sandbox = server.runtime.and(server.sandbox())?;
+        let has_family = |own: &Endpoint| address.is_ipv4() || own.used_addresses().any(|used| used.is_ipv6());
+        let mut endpoints = self.state.containers_of_node(server.node).filter(|own| own.is_in(&sandbox.key));
+        if endpoints.any(|own| own.egress_host.is_some() && has_family(own)) {
+            return None;
+        }
+
+        let with = if address.is_ipv4() { "" } else { " with IPv6" };
+        let evidence = format!("-p needs a network{with} that is not internal, and container {} has none", server.name);
+        Some(WalkStep::failure(StepKind::Service, evidence, "put the container on such a network"))
     }
 }
 
@@ -80,7 +99,11 @@ impl Forwarded {
 
     /// Returns whether the port leads to a socket at an address. Docker's proxy also leads IPv6 clients to IPv4.
     fn reaches(&self, address: IpAddr) -> bool {
-        let has_family = address.is_unspecified() || address.is_ipv4() || self.family == Family::V6;
+        let has_proxy = self.pair.server().endpoint.runtime.is_none();
+        let has_family = match address {
+            IpAddr::V4(_) => has_proxy || self.family == Family::V4,
+            IpAddr::V6(_) => address.is_unspecified() || self.family == Family::V6,
+        };
         has_family && !address.is_loopback() && !self.internal.iter().any(|subnet| subnet.contains(&address))
     }
 
@@ -101,7 +124,8 @@ impl Forwarded {
         }
         if let Some(socket) = unreachable.iter().find(is_target) {
             let evidence = format!("{server} listens only on {socket}, which -p does not reach");
-            return WalkStep::failure(kind, evidence, "set the server's listen address to 0.0.0.0");
+            let wildcard = if self.reaches(Ipv4Addr::UNSPECIFIED.into()) { "0.0.0.0" } else { "::" };
+            return WalkStep::failure(kind, evidence, format!("set the server's listen address to {wildcard}"));
         }
 
         let evidence = format!("nothing listens on {target} in {server}");
