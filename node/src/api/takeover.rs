@@ -70,7 +70,10 @@ async fn take_over(
     if has_majority {
         let _ = timeout(WRITE_DEADLINE, member.changes().wait_for(|_| is_logged(&member))).await;
     }
-    Ok(describe(&member, &host, &takeovers, has_majority))
+
+    let answer = describe(&member, &host, &takeovers, has_majority);
+    member.events.flush().await;
+    Ok(answer)
 }
 
 fn parse_address(text: &str) -> Result<IpAddr, DaemonError> {

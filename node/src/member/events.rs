@@ -20,9 +20,9 @@ use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::rt::wall_clock;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 use tokio::task::spawn_blocking;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 use tracing::debug;
 
 use self::file::EventFile;
@@ -47,6 +47,8 @@ pub(crate) struct Events {
     due: Notify,
     /// Wakes the task that writes the file.
     unsaved: Notify,
+    /// Requests that wait for the next write to reach the disk.
+    awaiting_disk: Mutex<Vec<oneshot::Sender<()>>>,
 }
 
 impl Default for Events {
@@ -57,6 +59,7 @@ impl Default for Events {
             waiting: Mutex::default(),
             due: Notify::new(),
             unsaved: Notify::new(),
+            awaiting_disk: Mutex::default(),
         }
     }
 }
@@ -67,6 +70,28 @@ impl Events {
         for event in events {
             self.waiting.lock().push(Event { time_ms: wall_clock().0, ..event });
             self.check_soon();
+        }
+    }
+
+    /// Waits until the added events outlast a power cut. A failing disk only delays the caller.
+    pub(crate) async fn flush(&self) {
+        let (done, written) = oneshot::channel();
+        self.move_to_history(Vec::new());
+        self.awaiting_disk.lock().push(done);
+        self.unsaved.notify_one();
+
+        let _ = timeout(RETRY_DELAY, written).await;
+    }
+
+    /// Adds the waiting events to the history, and then the events that a check has found.
+    fn move_to_history(&self, found: Vec<Event>) {
+        // The lock lasts to the end, so that a flush finds each event in one of the two places.
+        let mut waiting = self.waiting.lock();
+        waiting.extend(found);
+
+        if !waiting.is_empty() {
+            self.history.lock().add(mem::take(&mut waiting));
+            self.unsaved.notify_one();
         }
     }
 
@@ -115,6 +140,13 @@ async fn save(member: &Member, mut file: EventFile) -> Option<()> {
 
     loop {
         member.unless_stopped(events.unsaved.notified()).await?;
+
+        // A replaced file is durable. The end of a sender wakes its request.
+        let requests = mem::take(&mut *events.awaiting_disk.lock());
+        if !requests.is_empty() {
+            file.replace_next();
+        }
+
         let after = if file.needs_all() { None } else { saved };
         let query = HistoryQuery { filter: None, limit: u32::MAX, after };
         let excerpt = events.history.lock().read(&Topic::ALL, &query);
@@ -122,6 +154,8 @@ async fn save(member: &Member, mut file: EventFile) -> Option<()> {
 
         let written;
         (written, file) = spawn_blocking(move || (file.write(&excerpt.events), file)).await.ok()?;
+        drop(requests);
+
         if let Err(error) = written {
             // The status reports a full disk.
             debug!(%error, "cannot save the events");
@@ -177,13 +211,7 @@ impl Recorder {
             paths: &paths,
             repairs: &repairs,
         };
-        let mut events = mem::take(&mut *member.events.waiting.lock());
-        events.extend(self.tracker.advance(&situation, changed));
-
-        if !events.is_empty() {
-            member.events.history.lock().add(events);
-            member.events.unsaved.notify_one();
-        }
+        member.events.move_to_history(self.tracker.advance(&situation, changed));
     }
 
     /// Returns the objects that may have changed since the previous check; `None` if the store has lost the changes.

@@ -34,6 +34,11 @@ impl EventFile {
         self.appended.is_none_or(|bytes| bytes > MAX_APPENDED)
     }
 
+    /// Makes the next write replace the file.
+    pub(super) fn replace_next(&mut self) {
+        self.appended = None;
+    }
+
     /// Replaces the file with the events if [`Self::needs_all`] is true, and appends the events otherwise.
     pub(super) fn write(&mut self, events: &[Event]) -> io::Result<()> {
         let bytes: Vec<u8> = events.iter().flat_map(Message::encode_length_delimited_to_vec).collect();
