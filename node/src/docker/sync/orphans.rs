@@ -75,15 +75,17 @@ impl Orphans {
                 continue;
             }
 
+            if let Err(error) = remove(sync, orphan).await {
+                problems.push(format!("cannot remove an object that the engine does not know: {error}"));
+                self.failed.failed(orphan.clone(), error.to_string(), error.is_transient(), Instant::now());
+                continue;
+            }
+
             info!(
                 ?orphan,
                 "the engine has not known this object for a while: pontoond removes the object, or creates the network \
                  in the engine again"
             );
-            if let Err(error) = remove(sync, orphan).await {
-                problems.push(format!("cannot remove an object that the engine does not know: {error}"));
-                self.failed.failed(orphan.clone(), error.to_string(), error.is_transient(), Instant::now());
-            }
         }
 
         problems

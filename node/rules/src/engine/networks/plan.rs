@@ -27,13 +27,15 @@ pub struct NetworkPlan {
 impl NetworkTable {
     /// Plans the steps of the sync loop. `has_majority`: the log answers.
     pub fn plan(&self, context: NetworkContext<'_>, seen: &SeenEngine, has_majority: bool) -> NetworkPlan {
+        let (drafted, drafts): (Vec<&String>, Vec<DraftNetwork>) =
+            seen.networks.iter().filter_map(|listed| Some((&listed.id, self.draft(context, listed)?))).unzip();
         // A draft that the table refuses must not block the others.
-        let drafts = seen.networks.iter().filter_map(|listed| self.draft(context, listed));
-        let draft = drafts.min_by_key(|draft| context.view.check_draft(draft).is_err());
+        let draft = drafts.into_iter().min_by_key(|draft| context.view.check_draft(draft).is_err());
 
-        let seen = self.corrected(context, seen);
+        let seen = self.corrected(context, seen, &drafted);
         let mut due = plan(context.view, context.me, &seen);
         self.plan_replacements(context, &seen, has_majority, &mut due.orphans);
+        self.plan_successions(context, &seen, &mut due);
 
         // The periodic scan removes a lingering network that has got no container.
         let lingering = Vec::from_iter(seen.networks.iter().filter(|listed| self.lingers(context, &listed.id)));
@@ -72,7 +74,12 @@ impl NetworkTable {
 
     /// Returns the engine's list without the removed networks and the next drafts, and with the marks of a copy on the
     /// matched ones. A removed network with reported containers stays: the sync loop must first report that they are gone.
-    fn corrected<'a>(&self, context: NetworkContext<'_>, seen: &'a SeenEngine) -> Cow<'a, SeenEngine> {
+    fn corrected<'a>(
+        &self,
+        context: NetworkContext<'_>,
+        seen: &'a SeenEngine,
+        drafted: &[&String],
+    ) -> Cow<'a, SeenEngine> {
         let NetworkContext { view, me, .. } = context;
         let has_containers = |id: &str| {
             view.engine_networks.values().any(|copy| copy.node == me && copy.id == id && !copy.containers.is_empty())
@@ -85,7 +92,7 @@ impl NetworkTable {
         };
 
         let mut networks = seen.networks.clone();
-        networks.retain(|listed| !is_misnamed(listed) && self.draft(context, listed).is_none());
+        networks.retain(|listed| !is_misnamed(listed) && !drafted.contains(&&listed.id));
         networks.retain(|listed| !self.is_removed(&listed.id) || has_containers(&listed.id));
 
         for listed in networks.iter_mut().filter(|listed| self.new_network(&listed.id).is_some()) {
@@ -126,6 +133,18 @@ impl NetworkTable {
                 orphans.insert(Orphan::Lost(network));
             } else {
                 orphans.remove(&Orphan::Lost(network));
+            }
+        }
+    }
+
+    /// Ends each lost draft whose name the engine has given to a new network. That network becomes the next draft.
+    fn plan_successions(&self, context: NetworkContext<'_>, seen: &SeenEngine, due: &mut EnginePlan) {
+        for new in seen.networks.iter().filter(|listed| self.new_network(&listed.id).is_some()) {
+            let Some(draft) = context.view.network_named(&new.name).filter(|network| network.draft) else { continue };
+
+            if due.orphans.remove(&Orphan::Lost(draft.id)) {
+                due.steps.retain(|step| !matches!(step, EngineStep::Remove { id, .. } if *id == new.id));
+                due.steps.push(EngineStep::Report(EngineNetwork::removed(draft.id, context.me)));
             }
         }
     }
