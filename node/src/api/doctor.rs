@@ -14,8 +14,8 @@ use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::dataplane::fast_path::data_paths;
 use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
-    self, Check, ClusterView, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
-    HostSurvey, PathSizes, PluginSurvey, peer_port, vxlan_port,
+    self, Check, ClusterView, CniSurvey, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
+    HostSurvey, PathSizes, PluginSurvey, PodmanSurvey, peer_port, vxlan_port,
 };
 use pontoon_rules::features::discovery::local::LocalContainers;
 use pontoon_store::model::id::NodeId;
@@ -33,7 +33,7 @@ use crate::kernel::queues::QueueWatch;
 use crate::member::Member;
 use crate::member::cluster_view::{self, with_cluster_view};
 use crate::member::monitors::{clock, hosts, probe, switching, tunnels};
-use crate::{docker, host, kernel};
+use crate::{cni, docker, host, kernel, podman};
 
 /// Diagnosis service of the admin API.
 #[derive(Debug)]
@@ -66,6 +66,7 @@ struct CheckResults {
     nft_crash: Option<ExitStatus>,
     /// `None`: the daemon runs without Docker.
     docker: Option<DockerResults>,
+    runtimes: RuntimeResults,
     settings: EngineSettings,
     greetings: BTreeMap<NodeId, Result<Greeting, String>>,
     paths: PathResults,
@@ -88,6 +89,15 @@ struct DockerResults {
     plugin: PluginSurvey,
     /// Answer at the discovery socket, and its mounts. `None`: the socket is off.
     discovery: Option<DiscoverySurvey>,
+}
+
+/// Results of the checks of podman and CNI.
+struct RuntimeResults {
+    /// `None`: podman is not installed.
+    podman: Option<PodmanSurvey>,
+    /// True if podman has containers on the cluster's networks.
+    uses_podman: bool,
+    cni: Vec<CniSurvey>,
 }
 
 /// Results of the test of packet sizes.
@@ -227,12 +237,11 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     });
     let policy_test = member.and_then(policy_trial);
 
-    let (host, features, nft_crash, docker, settings, greetings, probes, wireguard, tunnels, answers) = tokio::join!(
+    let (host, features, nft_crash, (docker, settings, runtimes), greetings, probes, wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(move || Ok(test_features(has_services, policy_test))),
         blocking(|| Ok(kernel::nft_crash())),
-        docker,
-        settings,
+        futures::future::join3(docker, settings, check_runtimes(member)),
         greetings(member),
         probes,
         switching::has_wireguard(),
@@ -253,6 +262,7 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         features,
         nft_crash,
         docker,
+        runtimes,
         settings,
         greetings,
         paths,
@@ -273,6 +283,21 @@ async fn check_docker(config: &DockerConfig) -> DockerResults {
         OptionFuture::from(discovery),
     );
     DockerResults { engine, plugin, discovery }
+}
+
+async fn check_runtimes(member: Option<&Member>) -> RuntimeResults {
+    let survey = |cni::NetworkFile { path, network, gets_ports }| CniSurvey {
+        path: path.display().to_string(),
+        network,
+        gets_ports,
+        has_link: cni::has_link(),
+    };
+
+    RuntimeResults {
+        podman: podman::survey().await,
+        uses_podman: member.is_some_and(|member| !podman::rows(member).is_empty()),
+        cni: cni::network_files().into_iter().map(survey).collect(),
+    }
 }
 
 /// Tests the features that the cluster needs from the kernel. Blocks.
@@ -361,7 +386,7 @@ fn answered_sizes(vtep: IpAddr, sizes: &PathSizes) -> io::Result<PathSizes> {
 fn interpret(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
     let mut found = vec![doctor::cluster(view)];
     found.extend(view.map(|view| doctor::quorum(view, results.answers.contact.error.as_deref())));
-    found.extend(of_engine(daemon, view, results));
+    found.extend(of_engines(daemon, view, results));
 
     match &results.features {
         Ok(tests) => found.extend(doctor::kernel(&kernel::release(), tests)),
@@ -434,7 +459,27 @@ fn of_encryption(view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<
     found
 }
 
-fn of_engine(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+fn of_engines(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
+    let RuntimeResults { podman, uses_podman, cni } = &results.runtimes;
+    let has_podman = podman.as_ref().is_some_and(|survey| *survey != PodmanSurvey::Unlinked);
+    let has_docker = results.has_engine(view);
+
+    let mut found = Vec::new();
+    if has_docker || (!has_podman && cni.is_empty()) {
+        found = of_docker(daemon, view, results);
+    } else if let Some(DockerResults { discovery, .. }) = &results.docker {
+        // Only Docker tells the mounts, which the finding without a problem would count.
+        found = doctor::discovery(discovery.as_ref(), view.map(|view| view.state));
+        found.retain(|finding| finding.level != doctor::Severity::Ok);
+    }
+
+    let is_only_engine = !has_docker && cni.is_empty() && (has_podman || results.docker.is_some());
+    found.extend(podman.iter().map(|survey| doctor::podman(survey, *uses_podman || is_only_engine)));
+    found.extend(cni.iter().map(|survey| doctor::cni(survey, view.map(|view| view.state))));
+    found
+}
+
+fn of_docker(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
     let (Some(docker), Some(DockerResults { engine, plugin, discovery })) = (&daemon.config.docker, &results.docker)
     else {
         return vec![doctor::engine("", None, false)];

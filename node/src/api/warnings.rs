@@ -24,6 +24,7 @@ use crate::lifecycle::{lock, renewal};
 use crate::member::monitors::{clock, report};
 use crate::member::{Member, cluster_view, rollback};
 use crate::reconcile::DataPlaneStatus;
+use crate::{docker, podman};
 
 /// Background tasks whose work is to write to the log or to the disk.
 const WRITING_TASKS: &[&str] = &[
@@ -43,7 +44,7 @@ const WRITING_TASKS: &[&str] = &[
 ];
 
 /// Kinds of warnings that `pontoon service ls` shows too.
-const ABOUT_SERVICES: [Code; 9] = [
+const ABOUT_SERVICES: [Code; 10] = [
     Code::NoTable,
     Code::DuplicateAddress,
     Code::KernelLacksRules,
@@ -53,6 +54,7 @@ const ABOUT_SERVICES: [Code; 9] = [
     Code::ServiceTableFull,
     Code::HostNames,
     Code::SettingIgnored,
+    Code::PodmanLabel,
 ];
 
 /// Returns the warnings that no other node needs from this node: about the cluster, and about this node's part in it.
@@ -221,7 +223,18 @@ pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item
 /// Returns a warning for each failing task.
 pub(crate) fn of_tasks(daemon: &Daemon, tasks: &[v1::TaskStatus]) -> Vec<Warning> {
     let has_engine = !daemon.engine.version().is_empty();
-    tasks.iter().filter(|task| is_failing(task, has_engine)).map(|task| of_task(task, has_engine)).collect()
+    let failing = tasks.iter().filter(|task| is_failing(task, has_engine));
+
+    failing
+        .filter(|task| task.name != "docker" || !has_other_engine(daemon))
+        .map(|task| of_task(task, has_engine))
+        .collect()
+}
+
+/// Returns whether this host has podman or CNI in place of Docker.
+fn has_other_engine(daemon: &Daemon) -> bool {
+    daemon.try_member().is_some_and(|member| member.containers.has_runtime.initialized())
+        && daemon.config.docker.as_ref().is_none_or(|config| docker::is_missing(&config.socket))
 }
 
 /// Returns whether a task fails. An attempt to reach a Docker that hangs runs for a minute.
@@ -240,6 +253,7 @@ fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
         }
         "docker" => Code::EngineDown
             .with(evidence, "run systemctl start docker on that host, or systemctl restart docker if Docker hangs"),
+        podman::TASK => Code::PodmanDown.with(evidence, "run systemctl restart podman.socket on that host"),
         name if WRITING_TASKS.contains(&name) => Code::WriteFails.of_error(evidence),
         _ => Code::TaskFails.of_error(evidence),
     }

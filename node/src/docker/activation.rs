@@ -47,9 +47,14 @@ pub(super) fn would_start_engine(socket: &Path) -> bool {
     search.descriptor.is_none()
 }
 
-/// Returns the listener at a path, if systemd has it. Podman's socket gets an answer, which then explains the refusal.
+/// Returns whether a path leads to podman's socket. The package podman-docker links Docker's path there.
+pub(crate) fn leads_to_podman(socket: &Path) -> bool {
+    fs::canonicalize(socket).is_ok_and(|path| path.ends_with("podman.sock"))
+}
+
+/// Returns the listener at a path, if systemd has it.
 fn of_systemd(socket: &Path) -> Option<PathBuf> {
-    let socket = fs::canonicalize(socket).ok().filter(|path| !path.ends_with("podman.sock"))?;
+    let socket = fs::canonicalize(socket).ok()?;
     let table = fs::read("/proc/net/unix").ok().filter(|_| sd_notify::booted().unwrap_or(false))?;
 
     let is_socket = |path: &Path| fs::canonicalize(path).is_ok_and(|path| path == socket);

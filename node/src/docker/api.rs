@@ -26,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Reason why a request failed.
 #[derive(Debug, Error)]
-pub(super) enum ApiError {
+pub(crate) enum ApiError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
@@ -41,16 +41,16 @@ pub(super) enum ApiError {
 
 impl ApiError {
     /// Returns whether the engine lacks the object.
-    pub(super) fn is_not_found(&self) -> bool {
+    pub(crate) fn is_not_found(&self) -> bool {
         matches!(self, Self::Refused { status: StatusCode::NOT_FOUND, .. })
     }
 }
 
 /// The API at a socket. Each request has its own connection.
 #[derive(Debug, Clone)]
-pub(super) struct Api {
+pub(crate) struct Api {
     socket: PathBuf,
-    /// False for the discovery socket, which no engine has open.
+    /// True for Docker's socket.
     is_engine: bool,
 }
 
@@ -60,8 +60,8 @@ impl Api {
         Self { socket: socket.to_owned(), is_engine: true }
     }
 
-    /// Returns the API at the discovery socket.
-    pub(super) fn of_discovery(socket: &Path) -> Self {
+    /// Returns the API at a socket whose server a connection may start: that of discovery, or podman's.
+    pub(crate) fn unguarded(socket: &Path) -> Self {
         Self { socket: socket.to_owned(), is_engine: false }
     }
 
@@ -81,7 +81,7 @@ impl Api {
     }
 
     /// Requests a JSON value.
-    pub(super) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
+    pub(crate) async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, ApiError> {
         Ok(serde_json::from_slice(&self.call(Method::GET, path, None).await?)?)
     }
 
@@ -92,7 +92,7 @@ impl Api {
     }
 
     /// Requests an answer without an end, and returns its lines.
-    pub(super) async fn lines(&self, path: &str) -> Result<Lines<impl AsyncBufRead + Unpin + use<>>, ApiError> {
+    pub(crate) async fn lines(&self, path: &str) -> Result<Lines<impl AsyncBufRead + Unpin + use<>>, ApiError> {
         let body =
             timeout(TIMEOUT, self.send(Method::GET, path, None)).await.unwrap_or(Err(ApiError::Late(TIMEOUT)))?;
         Ok(StreamReader::new(body.into_data_stream().map_err(io::Error::other)).lines())

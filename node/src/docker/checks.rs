@@ -13,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use super::activation::leads_to_podman;
 use super::api::Api;
 use super::engine::{Engine, EngineError};
 use super::mounts::{self, resolved};
@@ -47,8 +48,21 @@ pub(crate) async fn engine(socket: &Path) -> EngineSurvey {
         Err(_) => format!("{} {} s", EngineSurvey::NO_ANSWER, ENGINE_TIMEOUT.as_secs()),
     };
 
+    silent(socket, why)
+}
+
+/// Returns whether this host has neither Docker's program nor its socket.
+pub(crate) fn is_missing(socket: &Path) -> bool {
+    !silent(socket, String::new()).is_here(false)
+}
+
+fn silent(socket: &Path, why: String) -> EngineSurvey {
     let program = ENGINE_PROGRAMS.into_iter().find(|path| Path::new(path).exists());
-    EngineSurvey::Silent { why, socket: socket.exists(), program: program.map(str::to_owned) }
+    EngineSurvey::Silent {
+        why,
+        socket: socket.exists() && !leads_to_podman(socket),
+        program: program.map(str::to_owned),
+    }
 }
 
 /// Requests the settings of the engine's own networks. An engine without an answer has none.
@@ -127,7 +141,7 @@ pub(crate) async fn discovery(engine: &Path, socket: &Path) -> DiscoverySurvey {
 
 /// Returns the problem with the discovery socket; `None` if this process responds.
 async fn ping(socket: &Path) -> Option<String> {
-    let api = Api::of_discovery(socket);
+    let api = Api::unguarded(socket);
     if let Some(problem) = foreign_listener(api.process().await) {
         return Some(problem);
     }

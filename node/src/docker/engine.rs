@@ -25,6 +25,7 @@ use serde_json::{Value, json};
 use thiserror::Error;
 use tokio::time::timeout;
 
+use super::activation::leads_to_podman;
 use super::api::{Api, ApiError};
 use super::listed::{self, EndpointSettings, Event, Inspection, Ipam, IpamConfig};
 use super::{CLUSTER_LABEL, DRIVER, DRIVER_MTU, NETWORK_LABEL};
@@ -130,15 +131,22 @@ pub(super) struct Engine {
 impl Engine {
     /// Connects, and reads the versions.
     pub(super) async fn connect(socket: &Path) -> Result<Self, EngineError> {
+        let refuse_podman = || {
+            let why = "the socket belongs to Podman, which has its own plugin and needs no --docker";
+            Err(failed("use the engine")(std::io::Error::other(why).into()))
+        };
+
+        // Each attempt would keep podman's service alive.
+        if leads_to_podman(socket) {
+            return refuse_podman();
+        }
+
         let api = Api::new(socket);
         let found: listed::Version =
             api.get("/version").await.map_err(failed(format!("reach Docker at {}", socket.display())))?;
 
-        // The package podman-docker links Docker's socket to Podman's.
         if found.components.iter().any(|component| component.name.starts_with("Podman")) {
-            let why = "the socket belongs to Podman, which has no network plugins of Docker; start pontoond with \
-                       --docker off, and use pontoon attach";
-            return Err(failed("use the engine")(std::io::Error::other(why).into()));
+            return refuse_podman();
         }
 
         Ok(Self { api, version: found.version, api_version: found.api_version, images: Arc::default() })
@@ -494,7 +502,7 @@ pub(super) fn own_labels(
 }
 
 /// Encodes a part of a request's path or query.
-pub(super) fn encoded(text: &str) -> String {
+pub(crate) fn encoded(text: &str) -> String {
     utf8_percent_encode(text, NON_ALPHANUMERIC).to_string()
 }
 

@@ -22,7 +22,7 @@
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
 //! - `identity`: names and labels of a container before it runs
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
-//! - `start`: addresses for a container; `starter` finds its name, and `address_wait` waits for a cooling address
+//! - `start`: addresses for a container; `starter` finds its name
 //! - `driver`: checks and parsers that the driver's calls share
 //! - `engine`: client of the engine's API; `listed` and `described` have the objects, `ports` their ports, and `api`
 //!   the transport
@@ -35,11 +35,9 @@
 //! `plugin::releases` are the exceptions, and have short timeouts.
 
 mod activation;
-mod address_wait;
 mod api;
 mod checks;
 mod context;
-mod dead_holder;
 mod described;
 mod driver;
 mod endpoint;
@@ -71,14 +69,18 @@ mod unattended;
 mod watcher;
 mod wire;
 
+pub(crate) use activation::leads_to_podman;
+pub(crate) use api::{Api, ApiError};
 pub(crate) use checks::{
-    discovery as survey_discovery, engine as survey_engine, plugin as survey_plugin, read_pools,
+    discovery as survey_discovery, engine as survey_engine, is_missing, plugin as survey_plugin, read_pools,
     settings as read_settings,
 };
 pub(crate) use context::EngineSync;
+pub(crate) use engine::encoded;
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
 pub(crate) use mounts::is_socket_mount;
+pub(crate) use options::settings as network_settings;
 pub(crate) use plugin::{PluginListener, serve};
 pub(crate) use sync::run;
 

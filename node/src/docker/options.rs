@@ -17,7 +17,7 @@ use crate::error::DaemonError;
 const OPTIONS: [&str; 6] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast", DISCOVER_OPTION];
 
 /// Returns the settings that the options give to a new network.
-pub(super) fn settings(options: &Map<String, Value>) -> Result<CreateNetwork, DaemonError> {
+pub(crate) fn settings(options: &Map<String, Value>) -> Result<CreateNetwork, DaemonError> {
     check_option_names(options)?;
 
     let vni = number_option(options, "vni")?;

@@ -7,6 +7,7 @@ use crate::docker;
 use crate::error::DaemonError;
 use crate::identity::DataDir;
 use crate::kernel::Linux;
+use crate::podman;
 
 /// Removes the cluster from this host's kernel, engine and data folder, after the member has stopped. `networks`: names
 /// of the cluster's networks in the engine. Returns the warnings.
@@ -28,8 +29,11 @@ pub(super) async fn clean_host(
     if let Some(docker) = &daemon.config.docker {
         dns::give_back();
         daemon.engine.observed.lock().take();
-        warnings.extend(docker::clean_up(&docker.socket, networks).await);
+        if !docker::leads_to_podman(&docker.socket) {
+            warnings.extend(docker::clean_up(&docker.socket, networks).await);
+        }
     }
+    warnings.extend(podman::clean_up());
     data.leave(!leftovers.is_empty())?;
 
     if !leftovers.is_empty() {

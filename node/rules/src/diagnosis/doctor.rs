@@ -3,7 +3,7 @@
 //!
 //! - `host`, `guests`, `ports`, `firewall`: the kernel's features, forwarding, ports, and the commands for a firewall
 //! - `site`, `network`, `address`: pools, routes and addresses, and the limits of the kernel
-//! - `engine`, `discovery`: Docker and its driver, and the discovery socket with its mounts
+//! - `engine`, `podman`, `cni`, `discovery`: the engines and their plugins, and the discovery socket with its mounts
 //! - `cluster`, `loops`: the quorum, the peers, the clocks, and the daemon's tasks
 //! - `vxlan`, `encryption`, `path`, `speed`: the paths to the other hosts
 //!
@@ -11,6 +11,7 @@
 
 mod address;
 mod cluster;
+mod cni;
 mod discovery;
 mod encryption;
 mod engine;
@@ -21,6 +22,7 @@ mod host_address;
 mod loops;
 mod network;
 mod path;
+mod podman;
 mod ports;
 mod site;
 mod speed;
@@ -31,6 +33,7 @@ mod vxlan;
 pub(super) use self::encryption::encrypt;
 pub use address::addresses;
 pub use cluster::{CLOCK_TOLERATED_MS, ClusterView, Greeting, MAX_SKEW_MS, clock, cluster, copy, peers, quorum};
+pub use cni::{CniSurvey, cni};
 pub use discovery::{DiscoverySurvey, Inode, SocketMount, discovery, mounts_without_view};
 pub use encryption::{clear_packets, encryption, plain_across_nat, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineSurvey, PluginSurvey, docker_gateway, driver, engine};
@@ -44,6 +47,7 @@ pub use host_address::HostAddress;
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
+pub use podman::{PodmanSurvey, podman};
 pub use ports::{LinkFilters, OwnPort, closed_ports, own_ports, port_families, refused_ports, untested_ports};
 pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
 pub use speed::{Offload, data_path, limiting_queue, offloads};

@@ -1,8 +1,10 @@
 //! The list of Pontoon's labels, and the cure for a key that only looks like a label of the list.
 
+use pontoon_model::discovery::parse_prefixes;
+use pontoon_model::object::Network;
 use pontoon_model::policy::PolicyMode;
 use pontoon_proto::ShellCommand;
-use pontoon_proto::value::keyword;
+use pontoon_proto::value::{keyword, switch, trimmed};
 
 /// Label that declares a service, and makes the container a backend.
 pub const SERVICE_LABEL: &str = "pontoon.service";
@@ -18,6 +20,8 @@ pub const MOVABLE_LABEL: &str = "pontoon.movable";
 pub const SINGLE_LABEL: &str = "pontoon.single";
 /// Label of a Compose service that is meant to have data on several hosts, if the value is `true`.
 pub const REPLICAS_LABEL: &str = "pontoon.replicas";
+/// Label that decides whether pontoond answers at port 53 in a container without Docker.
+pub const DNS_LABEL: &str = "pontoon.dns";
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
 pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
 /// Label with which a node refuses to relay.
@@ -26,7 +30,7 @@ pub const RELAY_LABEL: &str = "pontoon.relay";
 pub const GUEST_BRIDGES_LABEL: &str = "pontoon.guest-bridges";
 
 /// Start of the keys of Pontoon's labels.
-pub(crate) const PREFIX: &str = "pontoon.";
+pub const PREFIX: &str = "pontoon.";
 
 /// Maximum number of wrong, missing or swapped characters in a mistyped key.
 const MAX_TYPOS: usize = 2;
@@ -45,7 +49,7 @@ pub(crate) enum KeyKind {
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 17] = [
+pub(crate) const KEYS: [(&str, KeyKind); 18] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
     (PUBLISH_NETWORK_LABEL, KeyKind::Container),
@@ -53,6 +57,7 @@ pub(crate) const KEYS: [(&str, KeyKind); 17] = [
     (MOVABLE_LABEL, KeyKind::Container),
     (SINGLE_LABEL, KeyKind::Container),
     (REPLICAS_LABEL, KeyKind::Container),
+    (DNS_LABEL, KeyKind::Container),
     (PolicyMode::LABEL, KeyKind::Network),
     (ALLOW_ROUTERS, KeyKind::Network),
     (RELAY_LABEL, KeyKind::Node),
@@ -129,6 +134,28 @@ impl KeyPlace<'_> {
 /// Returns whether the key of a label or an option begins with `pontoon.` in any case, or resembles a label of Pontoon.
 pub fn is_meant_for_pontoon(key: &str) -> bool {
     keyword(key).starts_with(PREFIX) || closest(key).is_some()
+}
+
+/// Returns the driver option for which a network's label stands. Only podman tells the labels before the creation.
+pub(crate) fn option_of_label(key: &str) -> Option<&str> {
+    key.strip_prefix(PREFIX).filter(|name| ["discover", "encrypted", "mtu", "multicast", "vni"].contains(name))
+}
+
+/// Returns whether a network has the setting that one of its labels asks for in place of a driver option.
+pub(crate) fn is_fulfilled(network: &Network, key: &str) -> bool {
+    let Some(text) = network.labels.get(key) else { return false };
+    let is_on = if trimmed(text).is_empty() { Some(true) } else { switch(text).ok() };
+    let is_number = |number: String| keyword(text) == "auto" || trimmed(text) == number;
+
+    match option_of_label(key) {
+        Some("discover") => parse_prefixes(std::slice::from_ref(text)).is_ok_and(|wanted| wanted == network.discover),
+        // An administrator may have encrypted the network since.
+        Some("encrypted") => is_on.is_some_and(|is_on| network.encrypted || !is_on),
+        Some("multicast") => is_on == Some(network.multicast),
+        Some("mtu") => is_number(network.mtu.to_string()),
+        Some("vni") => is_number(network.vni.to_string()),
+        _ => false,
+    }
 }
 
 /// Returns whether the empty value of a container's label is a mistake. Usually, an empty value switches off a label

@@ -11,8 +11,8 @@ use pontoon_model::workload::Workload;
 use pontoon_proto::value::switch;
 
 use super::keys::{
-    ALLOW_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, REPLICAS_LABEL, SERVICE_LABEL,
-    SINGLE_LABEL,
+    ALLOW_LABEL, DNS_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, REPLICAS_LABEL,
+    SERVICE_LABEL, SINGLE_LABEL,
 };
 use super::{addresses, allow, lists};
 
@@ -110,7 +110,8 @@ pub(crate) fn parse(labels: &Labels) -> Parsed<'_> {
                     parsed.add_problem(key, &wrong.message, &wrong.hint);
                 }
             }
-            SINGLE_LABEL | REPLICAS_LABEL if switch(value).is_ok() => {}
+            SINGLE_LABEL | REPLICAS_LABEL | DNS_LABEL if switch(value).is_ok() => {}
+            DNS_LABEL => parsed.add_problem(key, &format!("{value:?} has no effect"), "use true or false"),
             SINGLE_LABEL => parsed.add_problem(key, &format!("{value:?} counts as true"), "use true or false"),
             REPLICAS_LABEL => parsed.add_problem(key, &format!("{value:?} counts as false"), "use true or false"),
             _ => parsed.add_problem(key, "the key is unknown for a container", &KeyPlace::Container.cure(key)),

@@ -295,24 +295,37 @@ pub fn forwarding(host: &HostSurvey, gateway: &str, docker: bool, view: Option<&
 
     found.extend(unforwarded(facts));
 
+    // The containers of podman and CNI use the gateway bridge also beside Docker.
+    let own = view.iter().flat_map(|view| view.state.endpoints_of_node(view.me));
+    let of_runtimes: Vec<&Endpoint> = own.filter(|own| own.is_up() && own.egress_host.is_some()).collect();
+
     if facts.gateway_taken {
         let evidence = format!(
-            "interface {gateway} exists, but does not belong to Pontoon: containers attached with pontoon attach \
+            "interface {gateway} exists, but does not belong to Pontoon: containers of podman, CNI and pontoon attach \
              cannot connect to the outside, and Docker's containers cannot over IPv6"
         );
         let cure = "remove or rename the interface, or start pontoond with another --gateway-bridge";
         let finding = Finding::failure(Check::Forwarding, evidence, cure).about(gateway);
         // With Docker, this is only a warning: Docker's containers use the gateway bridge only for IPv6.
-        found.push(if docker { Finding { level: Severity::Warning, ..finding } } else { finding });
+        found.push(if docker && of_runtimes.is_empty() {
+            Finding { level: Severity::Warning, ..finding }
+        } else {
+            finding
+        });
     }
 
     let bridge = if docker { DOCKER_GATEWAY } else { gateway };
     found.extend(closed_chains(host, bridge, Family::V4));
     found.extend(legacy_filter(host, bridge, docker));
+    if docker && !of_runtimes.is_empty() {
+        found.extend(closed_chains(host, gateway, Family::V4));
+        found.extend(legacy_filter(host, gateway, false));
+    }
 
     let has_ipv6_egress = view.is_some_and(|view| has_ipv6_way_out(view.state, view.me));
     let docker_lacks_ipv6 = view.is_some_and(|view| !lacking_ipv6(view.state, view.me, facts).is_empty());
-    let needs_ipv6 = docker_lacks_ipv6 || !docker && has_ipv6_egress;
+    let runtime_has_ipv6 = of_runtimes.iter().flat_map(|own| &own.addresses).any(IpAddr::is_ipv6);
+    let needs_ipv6 = docker_lacks_ipv6 || runtime_has_ipv6 || !docker && has_ipv6_egress;
     if needs_ipv6 {
         let more: Vec<_> = closed_chains(host, gateway, Family::V6).filter(|chain| !found.contains(chain)).collect();
         found.extend(more);

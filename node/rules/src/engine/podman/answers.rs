@@ -1,0 +1,218 @@
+//! The answers of podman's own API, with the fields that Pontoon reads.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use pontoon_model::container::Health;
+use pontoon_model::object::Labels;
+use pontoon_model::port::Protocol;
+use serde::de::IgnoredAny;
+use serde::{Deserialize, Deserializer};
+
+use crate::containers::volumes::may_have_data;
+
+/// Attributes that podman mixes into the labels of an event.
+const OWN_ATTRIBUTES: [&str; 4] = ["name", "image", "podId", "containerExitCode"];
+
+/// Reads `null` as the empty value. Go writes an empty list or map in that way.
+pub(super) fn nullable<'de, D: Deserializer<'de>, T: Default + Deserialize<'de>>(from: D) -> Result<T, D::Error> {
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+/// Line of `GET /libpod/events`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PodmanEvent {
+    pub(super) action: String,
+    actor: EventActor,
+    pub(super) health_status: String,
+    /// Seconds since 1970.
+    #[serde(rename = "time")]
+    pub time: u64,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(default)]
+struct EventActor {
+    #[serde(rename = "ID")]
+    id: String,
+    #[serde(rename = "Attributes", deserialize_with = "nullable")]
+    attributes: Labels,
+}
+
+impl PodmanEvent {
+    /// Returns the id of the container.
+    pub fn container(&self) -> &str {
+        &self.actor.id
+    }
+
+    /// Returns the name of the container's image; empty with `--rootfs`.
+    pub fn image(&self) -> &str {
+        self.actor.attributes.get("image").map_or("", String::as_str)
+    }
+
+    /// Returns whether the container's process has started or ended.
+    pub fn is_start_or_end(&self) -> bool {
+        matches!(self.action.as_str(), "start" | "died")
+    }
+
+    pub(super) fn pod(&self) -> &str {
+        self.actor.attributes.get("podId").map_or("", String::as_str)
+    }
+
+    /// Returns the labels of the container, with those of its image.
+    pub fn labels(&self) -> Labels {
+        let mut labels = self.actor.attributes.clone();
+        labels.retain(|key, _| !OWN_ATTRIBUTES.contains(&key.as_str()));
+        labels
+    }
+}
+
+/// Entry of `GET /libpod/containers/json`. Podman reads the state before it waits for the container's lock, so an entry
+/// can be outdated.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PodmanEntry {
+    pub(super) id: String,
+    #[serde(deserialize_with = "nullable")]
+    pub(super) names: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    pub(super) labels: Labels,
+    /// Empty for a container in the namespace of another one. Podman's order changes from list to list.
+    #[serde(deserialize_with = "nullable")]
+    pub(super) networks: BTreeSet<String>,
+    pub(super) pod: String,
+    pub(super) is_infra: bool,
+    pub(super) state: String,
+    #[serde(rename = "Status")]
+    health: String,
+}
+
+/// Answer of `GET /libpod/containers/ID/json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PodmanContainer {
+    pub(super) name: String,
+    /// Id of the image; empty with `--rootfs`.
+    pub image: String,
+    pub(super) image_name: String,
+    pod: String,
+    is_infra: bool,
+    state: RunState,
+    config: RunConfig,
+    network_settings: RunNetworks,
+    #[serde(deserialize_with = "nullable")]
+    mounts: Vec<RunMount>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunState {
+    status: String,
+    #[serde(deserialize_with = "nullable")]
+    health: RunHealth,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunHealth {
+    status: String,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunConfig {
+    #[serde(deserialize_with = "nullable")]
+    labels: Labels,
+    #[serde(deserialize_with = "nullable")]
+    exposed_ports: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunNetworks {
+    sandbox_key: String,
+    #[serde(deserialize_with = "nullable")]
+    ports: BTreeMap<String, IgnoredAny>,
+    #[serde(deserialize_with = "nullable")]
+    networks: BTreeMap<String, IgnoredAny>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunMount {
+    r#type: String,
+    source: String,
+    #[serde(rename = "RW")]
+    is_writable: bool,
+}
+
+impl PodmanContainer {
+    /// Returns the id of the pod whose namespace this container holds.
+    pub fn held_pod(&self) -> Option<&str> {
+        self.is_infra.then_some(&self.pod)
+    }
+
+    /// Returns the labels, with those of the image.
+    pub fn labels(&self) -> &Labels {
+        &self.config.labels
+    }
+
+    pub(super) fn is_on(&self, network: &str) -> bool {
+        self.network_settings.networks.contains_key(network)
+    }
+
+    pub(super) fn has_namespace(&self) -> bool {
+        !self.network_settings.sandbox_key.is_empty()
+    }
+
+    pub(super) fn is_stopping(&self) -> bool {
+        self.state.status == "stopping"
+    }
+
+    pub(super) fn is_running(&self) -> bool {
+        matches!(self.state.status.as_str(), "running" | "paused" | "stopping")
+    }
+
+    pub(super) fn has_health_check(&self) -> bool {
+        !self.state.health.status.is_empty()
+    }
+
+    /// Returns the health. A container can have its namespace without a process: after `podman init`, or after the
+    /// death of its monitor.
+    pub(super) fn health(&self) -> Option<Health> {
+        match (self.state.status.as_str(), self.state.health.status.as_str()) {
+            ("running" | "stopping", "") => None,
+            ("running" | "stopping", "healthy") => Some(Health::Healthy),
+            ("running" | "stopping", "unhealthy") => Some(Health::Unhealthy),
+            ("running" | "stopping" | "created" | "initialized", _) => Some(Health::Starting),
+            _ => Some(Health::Unhealthy),
+        }
+    }
+
+    /// Returns the exposed and the published ports, with their numbers inside the container.
+    pub(super) fn ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        let texts = self.config.exposed_ports.keys().chain(self.network_settings.ports.keys());
+
+        texts.filter_map(|text| match text.split_once('/')? {
+            (number, "tcp") => Some((Protocol::Tcp, number.parse().ok()?)),
+            (number, "udp") => Some((Protocol::Udp, number.parse().ok()?)),
+            _ => None,
+        })
+    }
+
+    pub(super) fn has_data(&self) -> bool {
+        self.mounts.iter().any(|mount| mount.is_writable && may_have_data(&mount.r#type, &mount.source))
+    }
+}
+
+/// Entry of `GET /libpod/images/json`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PodmanImage {
+    /// Labels.
+    #[serde(deserialize_with = "nullable")]
+    pub labels: Labels,
+    /// Present and former names.
+    #[serde(deserialize_with = "nullable")]
+    pub history: Vec<String>,
+}

@@ -1,0 +1,85 @@
+//! The adapter for podman (docs/decisions/runtimes.md). `pontoon_rules::engine::podman` decides.
+//!
+//! - `watcher`: keeps the rows equal to podman's containers
+//! - `files`: gives podman the cluster's networks
+//! - `creation`: `podman network create`
+//! - `labels`: the labels of a starting container
+//! - `client`: podman's API
+//!
+//! Podman holds the container's lock and the lock of all networks while it calls the plugin. A handler of such a call
+//! therefore asks only for events and images, and never waits for the watcher.
+
+mod client;
+mod creation;
+mod files;
+mod labels;
+mod watcher;
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use pontoon_rules::diagnosis::doctor::PodmanSurvey;
+use pontoon_store::model::container::Health;
+use tokio::time::sleep;
+
+pub(crate) use self::creation::create_network;
+pub(crate) use self::watcher::rows;
+use crate::daemon::Daemon;
+use crate::member::Member;
+use crate::periodic::repeat;
+use crate::runtime::{Described, known_record};
+
+/// Name of the background task that fails while podman does not answer.
+pub(crate) const TASK: &str = "podman";
+/// Paths of podman's program.
+const PROGRAMS: [&str; 2] = ["/usr/bin/podman", "/usr/local/bin/podman"];
+/// Default of `netavark_plugin_dirs` in containers.conf.
+const PLUGIN_FOLDERS: [&str; 4] =
+    ["/usr/libexec/netavark", "/usr/local/libexec/netavark", "/usr/lib/netavark", "/usr/local/lib/netavark"];
+/// Interval of the searches for podman, on a host that has only CNI.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns whether podman is installed, and has the plugin. The daemon touches no other podman.
+pub(crate) fn is_set_up() -> bool {
+    is_installed() && PLUGIN_FOLDERS.iter().any(|folder| Path::new(folder).join("pontoon").exists())
+}
+
+fn is_installed() -> bool {
+    PROGRAMS.iter().any(|program| Path::new(program).exists())
+}
+
+/// Returns the facts about a starting container that podman's call lacks.
+pub(crate) async fn describe(member: &Member, id: &str) -> Described {
+    let known = known_record(member, id).map(Arc::unwrap_or_clone);
+    if !is_set_up() {
+        return Described { record: known.unwrap_or_default(), ..Described::default() };
+    }
+
+    // Each new row gets an inspection, and also a failed inspection ends this state.
+    Described { record: labels::record(id, known).await, health: Some(Health::Starting), ..Described::default() }
+}
+
+/// Keeps podman's networks and the rows of its containers up to date, until the member is stopped.
+pub(crate) async fn run(daemon: Arc<Daemon>, member: Arc<Member>) {
+    let work = async {
+        let _ = member.changes().wait_for(|_| member.own_node().is_some_and(|node| !node.voter_only)).await;
+        while !is_set_up() {
+            sleep(SEARCH_INTERVAL).await;
+        }
+
+        let files = repeat(daemon.tasks.task("podman-files"), files::FileKeeper::new(&daemon, &member));
+        tokio::join!(files, watcher::run(&member, daemon.tasks.task(TASK)));
+    };
+    member.unless_stopped(work).await;
+}
+
+/// Removes the cluster's networks from podman. Returns the remaining problems.
+pub(crate) fn clean_up() -> Vec<String> {
+    if is_set_up() { files::remove_all() } else { Vec::new() }
+}
+
+/// Examines podman for `pontoon doctor`. `None`: podman is not installed.
+pub(crate) async fn survey() -> Option<PodmanSurvey> {
+    if is_set_up() { Some(client::survey().await) } else { is_installed().then_some(PodmanSurvey::Unlinked) }
+}

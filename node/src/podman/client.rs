@@ -1,0 +1,127 @@
+//! Client of podman's own API. Each connection starts podman's service, which ends after five idle seconds.
+
+use std::fmt::Display;
+use std::path::Path;
+use std::time::{Duration, SystemTime};
+
+use pontoon_rules::diagnosis::doctor::PodmanSurvey;
+use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanImage};
+use pontoon_store::model::object::Labels;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufRead, Lines};
+use tokio::time::timeout;
+
+use crate::docker::{Api, ApiError, encoded};
+use crate::error::{DaemonError, ErrorKind};
+
+/// Path of `podman.socket`.
+const SOCKET: &str = "/run/podman/podman.sock";
+/// Start of all paths. Later versions of podman also answer in this format.
+const ROOT: &str = "/v4.0.0/libpod";
+/// Ends of podman's errors about a removed object (libpod/define/errors.go).
+const GONE: [&str; 3] = ["no such container", "no such pod", "has already been removed"];
+/// Default paths of podman's two kinds of database.
+const DATABASES: [&str; 2] = ["/var/lib/containers/storage/db.sql", "/var/lib/containers/storage/libpod/bolt_state.db"];
+/// Timeout of podman's self-description, for which podman asks the package manager.
+const SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
+
+fn api() -> Api {
+    Api::unguarded(Path::new(SOCKET))
+}
+
+fn failed(why: impl Display) -> DaemonError {
+    DaemonError::new(ErrorKind::OfEngine, format!("cannot ask podman at {SOCKET}: {why}"), "see pontoon doctor")
+}
+
+/// Requests an object; `None` if podman lacks the object.
+async fn get<T: DeserializeOwned>(path: &str) -> Result<Option<T>, DaemonError> {
+    match api().get(&format!("{ROOT}{path}")).await {
+        Err(error) if error.is_not_found() => Ok(None),
+        // Podman answers with an internal error if the object has gone while the request waited for its lock.
+        Err(ApiError::Refused { message, .. }) if GONE.iter().any(|end| message.ends_with(end)) => Ok(None),
+        Err(ApiError::Refused { message, .. }) => Err(failed(message)),
+        answer => answer.map_err(failed),
+    }
+}
+
+/// Returns the time of podman's latest change. Unlike a request, this function adds no line to podman's log.
+pub(super) fn last_change() -> Option<SystemTime> {
+    DATABASES.iter().filter_map(|path| Path::new(path).metadata().ok()?.modified().ok()).max()
+}
+
+/// Lists all containers. Waits for the lock of each one.
+pub(super) async fn containers() -> Result<Vec<PodmanEntry>, DaemonError> {
+    // A removal during the list can fail the whole list.
+    let path = "/containers/json?all=true";
+    if let Some(list) = get(path).await? {
+        return Ok(list);
+    }
+    get(path).await?.ok_or_else(|| failed("the list of containers is incomplete"))
+}
+
+/// Inspects a container. Waits for its lock, and so for the end of its start.
+pub(super) async fn container(id: &str) -> Result<Option<PodmanContainer>, DaemonError> {
+    get(&format!("/containers/{}/json", encoded(id))).await
+}
+
+/// Returns the ids of a pod's containers. Waits for their locks.
+pub(super) async fn members(pod: &str) -> Result<Vec<String>, DaemonError> {
+    let found: Value = get(&format!("/pods/{}/json", encoded(pod))).await?.unwrap_or_default();
+    let members = found["Containers"].as_array().into_iter().flatten();
+
+    Ok(members.filter_map(|member| member["Id"].as_str()).map(str::to_owned).collect())
+}
+
+/// Returns the labels of an image; `None` if the image is gone. A container with `--rootfs` has the empty image.
+pub(super) async fn image_labels(image: &str) -> Result<Option<Labels>, DaemonError> {
+    if image.is_empty() {
+        return Ok(Some(Labels::new()));
+    }
+
+    let Some(found) = get::<Value>(&format!("/images/{}/json", encoded(image))).await? else { return Ok(None) };
+    let labels: Option<Labels> = serde_json::from_value(found["Labels"].clone()).map_err(failed)?;
+    Ok(Some(labels.unwrap_or_default()))
+}
+
+/// Lists all images.
+pub(super) async fn images() -> Result<Vec<PodmanImage>, DaemonError> {
+    get("/images/json?all=true").await?.ok_or_else(|| failed("the list of images is incomplete"))
+}
+
+/// Searches the event of a container's creation, from a second of Unix time on.
+pub(super) async fn creation(id: &str, since: u64) -> Result<Option<PodmanEvent>, DaemonError> {
+    let filters = encoded(&json!({ "container": [id], "event": ["create"] }).to_string());
+    let path = format!("{ROOT}/events?stream=false&since={since}&filters={filters}");
+    let mut lines = api().lines(&path).await.map_err(failed)?;
+
+    while let Some(line) = lines.next_line().await.map_err(failed)? {
+        // The filter also takes the id as a name.
+        let event: PodmanEvent = serde_json::from_str(&line).map_err(failed)?;
+        if event.container() == id {
+            return Ok(Some(event));
+        }
+    }
+    Ok(None)
+}
+
+/// Subscribes to the events from now on.
+pub(super) async fn events() -> Result<Lines<impl AsyncBufRead + Unpin>, DaemonError> {
+    api().lines(&format!("{ROOT}/events?stream=true")).await.map_err(failed)
+}
+
+/// Requests podman's version and settings.
+pub(super) async fn survey() -> PodmanSurvey {
+    let late = |_| Err(failed(ApiError::Late(SURVEY_TIMEOUT)));
+    let info: Value = match timeout(SURVEY_TIMEOUT, get("/info")).await.unwrap_or_else(late) {
+        Ok(info) => info.unwrap_or_default(),
+        Err(error) => return PodmanSurvey::Silent(error.message),
+    };
+
+    let text = |part: &str, key: &str| info[part][key].as_str().unwrap_or_default().to_owned();
+    PodmanSurvey::Answers {
+        version: text("version", "Version"),
+        backend: text("host", "networkBackend"),
+        events: text("host", "eventLogger"),
+    }
+}

@@ -1,0 +1,342 @@
+//! What the daemon learns from podman, and what podman gets from the daemon.
+
+use std::fs;
+use std::time::Duration;
+
+use anyhow::{Result, ensure};
+use pontoon_tests::lab::{Cluster, ComposeVersion, IMAGE, Project, Software};
+use pontoon_tests::{elapse, wait_for};
+use serde_json::json;
+
+use super::{SOON, answers, create_network, on_hosts, run_server, server};
+use crate::services::{items, mentions, shows};
+
+/// Folder of podman's networks.
+const NETWORKS: &str = "/etc/containers/networks";
+/// Age from which the daemon doubts the tag of a created container.
+const CREATION_AGE: Duration = Duration::from_secs(6);
+/// Options of a health check that passes while the file `/ok` exists.
+const CHECKED: &str = r#"--health-cmd ["cat","/ok"] --health-interval 2s --health-retries 1"#;
+
+/// Waits until a backend of the service `web` is in a state.
+#[track_caller]
+fn has_state(cluster: &Cluster, name: &str, state: &str) -> Result<()> {
+    shows(cluster, 0, "service inspect web", |answer| {
+        items(&answer["service"]["backends"]).any(|backend| backend["name"] == name && backend["state"] == state)
+    })
+}
+
+/// Waits until the cluster has no container with a name, running or stopped.
+#[track_caller]
+fn is_forgotten(cluster: &Cluster, name: &str) -> Result<()> {
+    shows(cluster, 0, "ps -a", |answer| !answer.to_string().contains(&format!("{name:?}")))
+}
+
+#[track_caller]
+fn warns(cluster: &Cluster, words: &[&str]) -> Result<()> {
+    shows(cluster, 0, "status", |status| mentions(&status["problems"], words))
+}
+
+#[track_caller]
+fn is_quiet(cluster: &Cluster) -> Result<()> {
+    shows(cluster, 0, "status", |status| items(&status["problems"]).next().is_none())
+}
+
+/// Waits until podman has exactly these networks with Pontoon's driver.
+fn lists(cluster: &Cluster, expected: &[&str]) -> Result<()> {
+    wait_for(&format!("the networks {expected:?}"), SOON, || {
+        let listed = cluster.podman(0).docker("network ls -q --filter driver=pontoon")?;
+        ensure!(listed.lines().eq(expected.iter().copied()), "{listed:?}");
+        Ok(())
+    })
+}
+
+#[test]
+fn the_rows_follow_podmans_containers_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        create_network(cluster, "app", "")?;
+
+        labels_count_from_the_first_packet(cluster)?;
+        an_image_opens_nothing(cluster)?;
+        health_and_names_follow(cluster)?;
+        a_pod_is_one_backend(cluster)?;
+        a_lost_row_is_named(cluster)?;
+        changes_without_the_daemon_are_found(cluster)?;
+        containers_serve_without_the_socket(cluster)?;
+        labels_count_without_events(cluster)
+    })
+}
+
+fn labels_count_from_the_first_packet(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(0);
+    create_network(cluster, "strict", "--label pontoon.policy=enforce")?;
+    let allow = "-l pontoon.allow=label=role=friend:80";
+    podman.docker(&format!("run -d --net strict --name db {allow} {IMAGE} {}", server("db")))?;
+
+    // TCP repeats a lost first packet only after a second.
+    let call = |role: &str| format!("run --rm --net strict -l role={role} {IMAGE} nc -w 1 db 80");
+    ensure!(podman.docker(&call("friend"))? == "db");
+    podman.refuses(&call("stranger"), &["timed out"])?;
+
+    podman.docker("rm -f -t 0 db")?;
+    is_forgotten(cluster, "db")
+}
+
+fn an_image_opens_nothing(cluster: &mut Cluster) -> Result<()> {
+    let podman = cluster.podman(0).clone();
+    podman.docker(&format!("create --name model {IMAGE}"))?;
+    podman.docker("commit -q --change LABEL=pontoon.service=door model greedy")?;
+
+    podman.docker("run -d --net app --name guest greedy sleep 1d")?;
+    warns(cluster, &["pontoon.service", "guest", "image"])?;
+    shows(cluster, 0, "service ls", |answer| !answer.to_string().contains("door"))?;
+
+    // The tag moves between the creation and the start. The events would show even a short-lived service.
+    podman.docker("create --net app --name later -l pontoon.replicas=true greedy sleep 1d")?;
+    podman.docker(&format!("tag {IMAGE} greedy"))?;
+    elapse(CREATION_AGE);
+    podman.docker("start later")?;
+    warns(cluster, &["pontoon.service", "later", "image"])?;
+    shows(cluster, 0, "events", |answer| answer.to_string().contains("later") && !answer.to_string().contains("door"))?;
+    let log = fs::read_to_string(cluster.daemon(0).log())?;
+    ensure!(!log.contains("count only after its start"), "a request has waited for a lock of podman");
+
+    podman.docker("rm -f -t 0 guest later model").map(drop)
+}
+
+fn health_and_names_follow(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(0);
+    run_server(podman, "w1", &format!("-l pontoon.service=web --expose 7123 --stop-signal CONT {CHECKED}"))?;
+    has_state(cluster, "w1", "unhealthy")?;
+    shows(cluster, 0, "network inspect app", |answer| mentions(&answer["endpoints"], &["w1", "7123"]))?;
+
+    for (command, name, state) in [
+        ("exec w1 touch /ok", "w1", "ready"),
+        ("rename w1 w2", "w2", "ready"),
+        ("pause w2", "w2", "unhealthy"),
+        ("unpause w2", "w2", "ready"),
+    ] {
+        podman.docker(command)?;
+        has_state(cluster, name, state)?;
+    }
+
+    let address = || podman.docker("inspect -f {{.NetworkSettings.Networks.app.IPAddress}} w2");
+    let first = address()?;
+    cluster.booted(0).run("systemd-run --quiet podman stop -t 600 w2")?;
+    has_state(cluster, "w2", "stopping")?;
+    podman.docker("kill w2")?;
+    has_state(cluster, "w2", "stopped")?;
+
+    for command in ["start w2", "network reload w2"] {
+        podman.docker(command)?;
+        has_state(cluster, "w2", "ready")?;
+        ensure!(address()? == first, "`{command}` has changed the address");
+    }
+
+    podman.docker("network disconnect app w2")?;
+    is_forgotten(cluster, "w2")?;
+    warns(cluster, &["podman_label", "w2", "driver pontoon"])?;
+    podman.docker("rm -f -t 0 w2").map(drop)
+}
+
+fn a_pod_is_one_backend(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(0);
+    podman.docker("pod create --network app -l pontoon.service=web shop")?;
+    podman.docker(&format!("run -d --pod shop --name front {IMAGE} {}", server("shop")))?;
+    has_state(cluster, "shop", "ready")?;
+    answers("shop", |line| podman.exec("front", line))?;
+
+    podman.docker(&format!("run -d --pod shop --name side -l pontoon.publish=81 {CHECKED} {IMAGE} sleep 1d"))?;
+    has_state(cluster, "shop", "unhealthy")?;
+    warns(cluster, &["pontoon.publish", "side", "container's pod"])?;
+    podman.exec("side", "touch /ok")?;
+    has_state(cluster, "shop", "ready")?;
+
+    podman.docker("pod rm -f -t 0 shop")?;
+    is_forgotten(cluster, "shop")?;
+    is_quiet(cluster)
+}
+
+fn a_lost_row_is_named(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(0);
+    run_server(podman, "lost", "--stop-timeout 0")?;
+
+    let call = json!({
+        "container_id": podman.docker("inspect -f {{.Id}} lost")?,
+        "container_name": "lost",
+        "network": { "name": "app" },
+        "network_options": { "interface_name": "eth0" },
+    });
+    cluster.booted(0).run(&format!("echo '{call}' | /usr/libexec/netavark/pontoon teardown /run/netns/lost"))?;
+    warns(cluster, &["podman_unconnected", "podman restart lost"])?;
+
+    podman.docker("restart lost")?;
+    shows(cluster, 0, "ps", |answer| answer.to_string().contains("\"lost\""))?;
+    is_quiet(cluster)
+}
+
+fn changes_without_the_daemon_are_found(cluster: &mut Cluster) -> Result<()> {
+    let podman = cluster.podman(0).clone();
+    for name in ["removed", "disconnected"] {
+        run_server(&podman, name, "")?;
+    }
+    run_server(&podman, "old", "-l pontoon.service=web")?;
+
+    cluster.daemon(0).term()?;
+    for command in ["rm -f -t 0 removed", "network disconnect app disconnected", "rename old new"] {
+        podman.docker(command)?;
+    }
+    cluster.daemon(0).up()?;
+
+    has_state(cluster, "new", "ready")?;
+    is_forgotten(cluster, "removed")?;
+    is_forgotten(cluster, "disconnected")?;
+    is_quiet(cluster)
+}
+
+fn containers_serve_without_the_socket(cluster: &Cluster) -> Result<()> {
+    let host = cluster.booted(0);
+    host.run("systemctl stop podman.socket podman.service")?;
+
+    host.podman().docker("restart -t 0 new")?;
+    run_server(host.podman(), "late", "-l pontoon.service=web")?;
+    has_state(cluster, "new", "ready")?;
+    warns(cluster, &["podman_down", "systemctl restart podman.socket"])?;
+
+    host.run("systemctl restart podman.socket")?;
+    has_state(cluster, "late", "ready")?;
+    is_quiet(cluster)
+}
+
+fn labels_count_without_events(cluster: &Cluster) -> Result<()> {
+    let host = cluster.booted(0);
+    host.write("/etc/containers/containers.conf.d/silent.conf", "[engine]\nevents_logger = 'none'\n")?;
+    host.run("systemctl stop podman.service")?;
+
+    run_server(host.podman(), "unheard", "-l pontoon.service=web")?;
+    has_state(cluster, "unheard", "ready")?;
+    host.podman().docker("pause unheard")?;
+    has_state(cluster, "unheard", "unhealthy")?;
+    shows(cluster, 0, "doctor", |answer| mentions(&answer["findings"], &["warning", "events_logger"]))
+}
+
+#[test]
+fn podman_has_the_networks_of_the_cluster_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        let host = cluster.booted(0);
+        host.podman().docker("network create own")?;
+        let foreign = host.run(&format!("cat {NETWORKS}/*.json"))?;
+
+        doctor_knows_podman(cluster)?;
+        files_follow_the_cluster(cluster)?;
+        no_wish_is_dropped(cluster)?;
+        docker_compose_works(cluster, ComposeVersion::Two)?;
+        docker_compose_works(cluster, ComposeVersion::Newest)?;
+        podman_compose_works(cluster)?;
+
+        let left = cluster.cli(0).run("leave --force")?;
+        ensure!(items(&left["warnings"]).next().is_none(), "{left}");
+        ensure!(host.run(&format!("cat {NETWORKS}/*.json"))? == foreign);
+        Ok(())
+    })
+}
+
+fn doctor_knows_podman(cluster: &Cluster) -> Result<()> {
+    // The second command is the effect of the package podman-docker.
+    for command in ["true", "ln -s /run/podman/podman.sock /run/docker.sock"] {
+        cluster.booted(0).run(command)?;
+        shows(cluster, 0, "doctor", |answer| {
+            mentions(&answer["findings"], &["podman", "has the plugin"]) && !mentions(&answer["findings"], &["Docker"])
+        })?;
+        is_quiet(cluster)?;
+    }
+    Ok(())
+}
+
+fn files_follow_the_cluster(cluster: &Cluster) -> Result<()> {
+    let names = ["own", "podman", "app"];
+    for name in names {
+        cluster.cli(0).run(&format!("network create {name} --label kind=test"))?;
+    }
+    lists(cluster, &["app"])?;
+    warns(cluster, &["podman network rm own"])?;
+    warns(cluster, &["podman forbids the name"])?;
+
+    ensure!(cluster.podman(0).docker("network prune -f --filter label=kind=test")? == "app");
+    lists(cluster, &["app"])?;
+
+    for name in names {
+        cluster.cli(0).run(&format!("network rm {name}"))?;
+    }
+    lists(cluster, &[])?;
+    is_quiet(cluster)
+}
+
+fn no_wish_is_dropped(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(0);
+    for (flags, reason) in [
+        ("-o isolate=true", "isolate"),
+        ("--label pontoon.encrypted=maybe", "neither true nor false"),
+        ("--dns 192.0.2.1", "--dns"),
+        ("--route 10.9.0.0/24,10.8.0.1", "--route"),
+        ("--ipam-driver dhcp", "--ipam-driver"),
+    ] {
+        podman.refuses(&format!("network create -d pontoon {flags} bad"), &[reason])?;
+    }
+
+    let flags = "--subnet 10.77.0.0/24 --ip-range 10.77.0.128/25 --ipv6 --internal -o mtu=1300";
+    podman.docker(&format!("network create -d pontoon {flags} --label pontoon.multicast=true full"))?;
+    let made = &cluster.cli(0).run("network inspect full")?["network"];
+    ensure!(made["multicast"] == true && made["internal"] == true, "{made}");
+
+    let inside = podman.docker(&format!("run --rm --net full {IMAGE} ip address show eth0"))?;
+    ensure!(["mtu 1300", "inet 10.77.0.12", "inet6 fd"].iter().all(|text| inside.contains(text)), "{inside}");
+    lists(cluster, &["full"])?;
+    is_quiet(cluster)
+}
+
+/// Returns a compose file. `settings` are further fields of its network.
+fn compose_file(settings: &str) -> String {
+    let service = format!("image: '{IMAGE}', container_name: front, stop_signal: SIGKILL, command: {}", server("web"));
+    format!("services:\n  web: {{{service}}}\nnetworks:\n  default: {{driver: pontoon, {settings}}}\n")
+}
+
+fn docker_compose_works(cluster: &Cluster, version: ComposeVersion) -> Result<()> {
+    let podman = cluster.podman(0);
+    let project = |settings: &str| Project::with_file(version, podman, "shop", &compose_file(settings));
+    let up_and_down = |project: &Project| {
+        project.run("up -d")?;
+        answers("web", |line| podman.exec("front", line))?;
+        project.run("down")
+    };
+    let remove = || wait_for("the removal", SOON, || cluster.cli(0).run("network rm shop_default")).map(drop);
+
+    let with_options = project("ipam: {driver: pontoon}, driver_opts: {multicast: 'true'}")?;
+    up_and_down(&with_options)?;
+    warns(cluster, &["network shop_default is plain", "driver_opts"])?;
+    up_and_down(&with_options)?;
+
+    let with_labels = project("labels: {pontoon.multicast: 'true', pontoon.encrypted: 'false'}")?;
+    let refusal = format!("{:?}", with_labels.run("up -d"));
+    ensure!(refusal.contains("--multicast is false") && refusal.contains("pontoon network rm"), "{refusal}");
+
+    remove()?;
+    up_and_down(&with_labels)?;
+    shows(cluster, 0, "network inspect shop_default", |answer| answer["network"]["multicast"] == true)?;
+    is_quiet(cluster)?;
+    remove()
+}
+
+fn podman_compose_works(cluster: &Cluster) -> Result<()> {
+    let host = cluster.booted(0);
+    host.write("/srv/compose.yaml", &compose_file("driver_opts: {multicast: 'true'}"))?;
+
+    for _ in 0..2 {
+        host.run("cd /srv && podman-compose up -d")?;
+        answers("web", |line| host.podman().exec("front", line))?;
+        host.run("cd /srv && podman-compose down")?;
+        is_forgotten(cluster, "front")?;
+    }
+    shows(cluster, 0, "network inspect srv_default", |answer| answer["network"]["multicast"] == true)?;
+    is_quiet(cluster)
+}
