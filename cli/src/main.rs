@@ -11,6 +11,7 @@ mod failure;
 mod file;
 mod host;
 mod output;
+mod plugin;
 mod render;
 mod secret;
 mod session;
@@ -24,11 +25,17 @@ use clap_complete::CompleteEnv;
 use args::{Cli, Command, SupportCommand};
 use failure::Failure;
 use output::Output;
+use plugin::Plugin;
 use session::Session;
 
 fn main() -> ExitCode {
+    let words = Vec::from_iter(env::args_os());
+    if let Some(plugin) = Plugin::of(&words, env::var_os("CNI_COMMAND").is_some()) {
+        return plugin.run();
+    }
+
     CompleteEnv::with_factory(complete::command).var(complete::VARIABLE).complete();
-    let cli = match Cli::read(&Vec::from_iter(env::args_os())) {
+    let cli = match Cli::read(&words) {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };

@@ -22,11 +22,9 @@ impl Host {
             return Ok(host.clone());
         }
         if global.context.is_none()
-            && let Some(text) = variable("PONTOON_HOST")
+            && let Some(host) = Self::of_variable()?
         {
-            return text.parse().map_err(|error| {
-                Failure::local("LOCAL", format!("invalid PONTOON_HOST: {error}"), "correct the variable, or use --host")
-            });
+            return Ok(host);
         }
 
         let name = match global.context.clone().or_else(|| variable("PONTOON_CONTEXT")) {
@@ -38,6 +36,17 @@ impl Host {
             Some(name) => Ok(Self::Remote(Context::named(&name)?.into())),
             None => Ok(Self::Socket(PathBuf::from(DEFAULT))),
         }
+    }
+
+    /// Returns the socket that `PONTOON_HOST` names.
+    ///
+    /// # Errors
+    ///
+    /// When the address is invalid.
+    pub(crate) fn of_variable() -> Result<Option<Self>, Failure> {
+        variable("PONTOON_HOST").map(|text| text.parse()).transpose().map_err(|error: String| {
+            Failure::local("LOCAL", format!("invalid PONTOON_HOST: {error}"), "correct the variable, or use --host")
+        })
     }
 }
 
