@@ -24,6 +24,7 @@ mod minority;
 mod names;
 mod observers;
 mod path;
+mod podman;
 mod policy;
 mod program;
 mod release;
@@ -106,6 +107,8 @@ enum Part {
     Release,
     /// `docker run`, compared with Docker's overlay with Consul
     Consul,
+    /// `podman run`, compared with a bridge network of podman
+    Podman,
     /// `docker run` without a majority, compared with a healthy cluster
     Minority,
     /// Processor time of the daemon beside 300 containers, compared with 30
@@ -183,6 +186,7 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         Part::Docker => docker::measure(&line.release)?,
         Part::Release => vec![release::measure(&line.release)?],
         Part::Consul => vec![classic::measure()?],
+        Part::Podman => vec![podman::measure()?],
         Part::Minority => vec![minority::measure()?],
         Part::Diagnosis => vec![diagnosis::measure()?],
         Part::Discovery => vec![discovery::measure(runtime, line.containers)?],

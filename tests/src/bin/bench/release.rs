@@ -8,7 +8,7 @@ use pontoon_tests::lab::{Cluster, DaemonOptions, EngineKind, IMAGE, Options, run
 use pontoon_tests::{Section, elapse};
 
 use crate::docker::{CALM, time};
-use crate::stats::{median, median_interval, ms, number};
+use crate::stats::{ms, paired};
 
 /// Number of pairs before the measurement.
 const WARM: u16 = 2;
@@ -120,16 +120,5 @@ fn start(cluster: &Cluster) -> Result<f64> {
 fn cells(pairs: &[Pair]) -> Vec<String> {
     let current: Vec<f64> = pairs.iter().map(|pair| pair.current).collect();
     let released: Vec<f64> = pairs.iter().map(|pair| pair.released).collect();
-    let ratios: Vec<f64> = pairs.iter().map(|pair| pair.current / pair.released).collect();
-
-    let range = |[low, high]: [f64; 2]| format!("{low:.3} to {high:.3}");
-    let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-    let highest = ratios.iter().copied().fold(0.0, f64::max);
-    vec![
-        number(median(&current)),
-        number(median(&released)),
-        format!("{:.3}", median(&ratios)),
-        median_interval(&ratios).map_or("-".to_owned(), range),
-        range([lowest, highest]),
-    ]
+    paired(&current, &released)
 }

@@ -44,6 +44,22 @@ pub(crate) fn median_interval(values: &[f64]) -> Option<[f64; 2]> {
     bounds
 }
 
+/// Formats paired measurements: both medians, the median of the ratios, its interval, and the range of all ratios.
+pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> Vec<String> {
+    let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(own, other)| own / other).collect();
+
+    let range = |[low, high]: [f64; 2]| format!("{low:.3} to {high:.3}");
+    let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
+    let highest = ratios.iter().copied().fold(0.0, f64::max);
+    vec![
+        number(median(ours)),
+        number(median(theirs)),
+        format!("{:.3}", median(&ratios)),
+        median_interval(&ratios).map_or("-".to_owned(), range),
+        range([lowest, highest]),
+    ]
+}
+
 /// Returns a rate per second. Returns zero if `elapsed` is zero.
 pub(crate) fn per_second(count: u64, elapsed: Duration) -> f64 {
     #[expect(clippy::cast_precision_loss, reason = "far fewer than 2^52")]
