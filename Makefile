@@ -109,6 +109,7 @@ test-long: ## The scenarios that are too long for CI, and the move from Docker's
 	@tests/setup.sh slow
 	@tests/setup.sh consul
 	@tests/setup.sh ansible
+	@tests/setup.sh nomad
 	@$(MAKE) --no-print-directory test-package-1
 	@tests/run.sh long
 
@@ -143,7 +144,8 @@ sim: ## SEEDS=500 whole clusters in a simulated world in which much goes wrong (
 # Runs a scenario whose name ends with the engine, for the chosen seeds.
 SEEDED = $(ROOT) env PONTOON_SEEDS=$(if $(SEED),$(SEED)-$(SEED),$(FIRST_SEED)-$$(($(FIRST_SEED) + $(SEEDS) - 1))) $(SCENARIO) \
   $(1)_with_$(subst .,_,$(ENGINE))
-CHECK_ENGINE = [[ $(ENGINE) =~ ^(20\.10|26\.1|newest)$$ ]] || { echo "ENGINE is 20.10, 26.1 or newest" >&2; exit 2; }
+ENGINES = 20.10 26.1 newest
+CHECK_ENGINE = [[ " $(ENGINES) " == *" $(ENGINE) "* ]] || { echo "ENGINE is one of: $(ENGINES)" >&2; exit 2; }
 
 oracle: SEEDS = 50
 oracle: ## Compare the names of SEEDS=50 layouts from FIRST_SEED=1 on with those on Docker's bridges (ENGINE=20.10, 26.1 or newest; SEED=7: that one)
@@ -153,17 +155,22 @@ oracle: ## Compare the names of SEEDS=50 layouts from FIRST_SEED=1 on with those
 	@$(call SEEDED,engine::oracle::names_are_as_on_bridges)
 
 application: SEEDS = 30
-application: ## Run a Compose application on a bridge and on Pontoon, with SEEDS=30 series of steps (FIRST_SEED, ENGINE and SEED as above)
+application: ENGINES += podman
+application: ## Run a Compose application on a bridge and on Pontoon, with SEEDS=30 series of steps (FIRST_SEED, ENGINE and SEED as above; also ENGINE=podman)
 	@$(CHECK_ENGINE)
 	@tests/setup.sh slow
 	@tests/run.sh
 	@$(call SEEDED,application::works_as_on_a_bridge)
 
 chaos: MINUTES = 20
-chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a user sees (SEED=7: that schedule; HOSTS=2 or 3)
+chaos: ENGINES = newest podman
+chaos: PODMAN = $(filter podman,$(ENGINE))
+chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a user sees (SEED=7: that schedule; HOSTS=2 or 3; ENGINE=podman: on the last host)
+	@$(CHECK_ENGINE)
 	@tests/setup.sh test
+	@$(if $(PODMAN),tests/setup.sh runtimes)
 	@$(BUILD) --bin chaos
-	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %)
+	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %) $(PODMAN:%=--%)
 
 test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with old and new Compose
 	@tests/setup.sh test

@@ -66,8 +66,10 @@ for engine in 20.10 26.1 newest; do
   once "oracle-$engine" oracle ENGINE="$engine" FIRST_SEED=$((RANDOM * 100))
   once "application-$engine" application ENGINE="$engine" FIRST_SEED=$((RANDOM * 100 + 1))
 done
+once application-podman application ENGINE=podman SEEDS=12 FIRST_SEED=$((RANDOM * 6 + 1))
 once soak soak MINUTES=10
 once chaos chaos
+once chaos-podman chaos ENGINE=podman MINUTES=10
 join
 
 # The fuzzers run for a time, and the bounds on time and the mutants' timeouts need an idle machine. So each gets all cores.

@@ -4,11 +4,14 @@
 //! [`Habit`] of its programs must work. The run on the bridge proves that the demands are fair. A bridge can swap the
 //! addresses of containers, so clients there may learn a changed address anew. Pontoon has no such excuse.
 //!
+//! With podman, all hosts have podman, and the bridge is podman's.
+//!
 //! `PONTOON_SEEDS=FIRST-LAST` selects the seeds; `make application` sets the variable.
 
 mod files;
 mod habits;
 mod plan;
+mod podman;
 mod site;
 mod survey;
 mod trial;
@@ -19,15 +22,43 @@ use std::{iter, panic, thread};
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::dns::Resolver;
-use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, OUTSIDE, Options, run_with};
+use pontoon_tests::lab::{Cluster, EngineKind, EnginesStart, OUTSIDE, Options, Software, run_with};
 
 use crate::docker::knows_the_engines;
 use habits::Habit;
 use plan::{Part, Plan, Service, Step, Variant};
+use podman::has_podman;
 use site::{Layout, remove_pontoon};
 use trial::Verdict;
 
 const DOCKER_26: EngineKind = EngineKind::Suite("trixie");
+
+/// The engine of all hosts.
+#[derive(Debug, Clone, Copy)]
+enum Engine {
+    Docker(EngineKind),
+    Podman,
+}
+
+/// The habits by which a layout is judged. Only podman's bridge has fewer than all.
+struct Demands {
+    /// Habits that must work after each step.
+    working: Vec<Habit>,
+    /// Habits that each plan must put to the test.
+    challenged: Vec<Habit>,
+}
+
+impl Demands {
+    fn of(layout: Layout, cluster: &Cluster) -> Self {
+        let mut demands = Self { working: Habit::ALL.into(), challenged: Habit::ALL.into() };
+        if layout.is_podman_bridge(cluster) {
+            // That bridge has one order for all DNS answers, and gives a new container a new address.
+            demands.working.retain(|habit| *habit != Habit::CallsInTurn);
+            demands.challenged.retain(|habit| demands.working.contains(habit) && !habit.keeps_address());
+        }
+        demands
+    }
+}
 
 /// Does some work for each item, each in a thread. Returns the results in the order of the items.
 fn side_by_side<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl Fn(I) -> T + Sync) -> Vec<T> {
@@ -38,11 +69,14 @@ fn side_by_side<I: Send, T: Send>(items: impl IntoIterator<Item = I>, work: impl
     })
 }
 
-/// Runs a scenario in the lab of a layout. The engines do not run yet.
-fn in_lab(layout: Layout, kind: EngineKind, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
+/// Runs a scenario in the lab of a layout. Docker does not run yet.
+fn in_lab(layout: Layout, engine: Engine, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let hosts = layout.hosts();
-    let options =
-        Options { hosts, engines: vec![kind; hosts], engines_start: EnginesStart::ByHand, ..Options::default() };
+    let mut options = Options { hosts, engines_start: EnginesStart::ByHand, ..Options::default() };
+    match engine {
+        Engine::Docker(kind) => options.engines = vec![kind; hosts],
+        Engine::Podman => options.booted = vec![Software::PODMAN; hosts],
+    }
     run_with(options, scenario)
 }
 
@@ -50,6 +84,9 @@ fn start(layout: Layout, cluster: &mut Cluster) -> Result<()> {
     // As on a real host, an unknown name fails at once.
     Resolver::start(cluster.outside(), OUTSIDE.into())?;
 
+    if has_podman(cluster) {
+        return if layout == Layout::Bridge { podman::remove_pontoon(cluster) } else { cluster.form() };
+    }
     if layout == Layout::Bridge {
         remove_pontoon(cluster)?;
         return cluster.start_engines();
@@ -59,11 +96,11 @@ fn start(layout: Layout, cluster: &mut Cluster) -> Result<()> {
     knows_the_engines(cluster)
 }
 
-fn judge(kind: EngineKind, default: RangeInclusive<u64>) -> Result<()> {
+fn judge(engine: Engine, default: RangeInclusive<u64>) -> Result<()> {
     let seeds = crate::seeds(default)?;
-    in_lab(Layout::Bridge, kind, |bridge| {
-        in_lab(Layout::OneHost, kind, |one| {
-            in_lab(Layout::TwoHosts, kind, |two| {
+    in_lab(Layout::Bridge, engine, |bridge| {
+        in_lab(Layout::OneHost, engine, |one| {
+            in_lab(Layout::TwoHosts, engine, |two| {
                 files::install(&[bridge, one, two])?;
                 judge_seeds([(Layout::Bridge, bridge), (Layout::OneHost, one), (Layout::TwoHosts, two)], seeds)
             })
@@ -74,17 +111,19 @@ fn judge(kind: EngineKind, default: RangeInclusive<u64>) -> Result<()> {
 /// Runs the plans of all seeds, also after a failure.
 fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], seeds: RangeInclusive<u64>) -> Result<()> {
     side_by_side(&mut labs, |(layout, cluster)| start(*layout, cluster)).into_iter().collect::<Result<()>>()?;
-    let version = labs[0].1.engine(0).version()?;
+    let version = labs[0].1.client(0).version()?;
+    let (engine, choice) = if has_podman(labs[0].1) { ("podman", " ENGINE=podman") } else { ("Docker", "") };
 
     let mut failed = Vec::new();
     for seed in seeds {
         let plan = Plan::generate(seed);
-        println!("Docker {version}, seed {seed}: {:?}\n  {:?}", plan.steps, plan.variant);
+        println!("{engine} {version}, seed {seed}: {:?}\n  {:?}", plan.steps, plan.variant);
 
         let passed = side_by_side(&mut labs, |(layout, cluster)| {
             let begin = Instant::now();
-            let verdict = trial::run(*layout, cluster, &plan, &Habit::ALL);
-            report(&format!("  seed {seed}, {layout}"), &verdict, begin)
+            let Demands { working, challenged } = Demands::of(*layout, cluster);
+            let verdict = trial::run(*layout, cluster, &plan, &working);
+            report(&format!("  seed {seed}, {layout}"), &verdict, &challenged, begin)
         });
         if passed.contains(&false) {
             failed.push(seed);
@@ -93,15 +132,15 @@ fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], seeds: RangeInclusive<u64>
 
     ensure!(
         failed.is_empty(),
-        "Docker {version}: the seeds {failed:?} failed; `make application SEED=N` repeats a seed"
+        "{engine} {version}: the seeds {failed:?} failed; `make application{choice} SEED=N` repeats a seed"
     );
     Ok(())
 }
 
-/// Prints a verdict. Returns true if each habit was put to the test, and has always worked.
-fn report(title: &str, verdict: &Verdict, begin: Instant) -> bool {
+/// Prints a verdict. Returns true if nothing has failed, and these habits were put to the test.
+fn report(title: &str, verdict: &Verdict, challenged: &[Habit], begin: Instant) -> bool {
     let Verdict { failures, challenges, moves, longest_wait } = verdict;
-    let untested: Vec<Habit> = Habit::ALL.into_iter().filter(|habit| !challenges.contains_key(habit)).collect();
+    let untested: Vec<Habit> = challenged.iter().copied().filter(|habit| !challenges.contains_key(habit)).collect();
 
     let probes: usize = challenges.values().sum();
     let times = format!("longest wait {longest_wait:.1?}, in all {:.0?}", begin.elapsed());
@@ -121,7 +160,7 @@ fn always_works(kind: EngineKind, habit: Habit, steps: Vec<Step>) -> Result<()> 
         Variant { beside_app: Service::Db, back_votes: false, depends_on: false, hostname: false, subnet: false };
     let plan = Plan { seed: 0, variant, steps: iter::once(Step::Up).chain(steps).collect() };
 
-    in_lab(Layout::TwoHosts, kind, |cluster| {
+    in_lab(Layout::TwoHosts, Engine::Docker(kind), |cluster| {
         files::install(&[cluster])?;
         start(Layout::TwoHosts, cluster)?;
 
@@ -141,17 +180,22 @@ fn nginx_serves_after_deployments_and_boots(kind: EngineKind) -> Result<()> {
 
 #[test]
 fn works_as_on_a_bridge_with_20_10_before_release() -> Result<()> {
-    judge(EngineKind::Debian, 1..=6)
+    judge(Engine::Docker(EngineKind::Debian), 1..=6)
 }
 
 #[test]
 fn works_as_on_a_bridge_with_26_1_before_release() -> Result<()> {
-    judge(DOCKER_26, 8..=8)
+    judge(Engine::Docker(DOCKER_26), 8..=8)
 }
 
 #[test]
 fn works_as_on_a_bridge_with_newest_engine() -> Result<()> {
-    judge(EngineKind::NEWEST, 7..=7)
+    judge(Engine::Docker(EngineKind::NEWEST), 7..=7)
+}
+
+#[test]
+fn works_as_on_a_bridge_with_podman_before_release() -> Result<()> {
+    judge(Engine::Podman, 7..=7)
 }
 
 #[test]

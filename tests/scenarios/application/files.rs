@@ -8,10 +8,11 @@ use std::path::Path;
 use std::process::Command;
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{IMAGE, Lab, setup_path};
+use pontoon_tests::lab::{Cluster, IMAGE, Lab, setup_path};
 use serde_json::{Value, json};
 
 use super::plan::{Service, Variant};
+use super::podman::has_podman;
 
 /// Port of nginx, in its container and on its host.
 pub(super) const WEB_PORT: u16 = 8080;
@@ -82,10 +83,11 @@ fn run_in_new_folder(folder: &Path, script: &str, arguments: &[&Path]) -> Result
     Ok(())
 }
 
-/// Lets PostgreSQL admit only clients with a name on the project's network. PostgreSQL asks for the reverse name of a
+/// Lets PostgreSQL admit only clients with one of these names or suffixes. PostgreSQL asks for the reverse name of a
 /// client, and then for the addresses of that name.
-pub(super) fn admit_by_name(lab: &Lab, project: &str) -> Result<()> {
-    Ok(fs::write(lab.dir().join(FOLDER).join("pg_hba.conf"), format!("host all all .{project}_default trust\n"))?)
+pub(super) fn admit_by_name(lab: &Lab, names: &[String]) -> Result<()> {
+    let lines: String = names.iter().map(|name| format!("host all all {name} trust\n")).collect();
+    Ok(fs::write(lab.dir().join(FOLDER).join("pg_hba.conf"), lines)?)
 }
 
 /// The present content of a project's Compose file.
@@ -117,10 +119,9 @@ impl ComposeFile {
     }
 
     /// Returns the file for a host with these services. Only the driver depends on the layout.
-    pub(super) fn text(&self, lab: &Lab, services: &[Service], is_bridge: bool) -> String {
-        let folder = lab.dir().join(FOLDER).display().to_string();
+    pub(super) fn text(&self, cluster: &Cluster, services: &[Service], is_bridge: bool) -> String {
         let services: BTreeMap<_, _> =
-            services.iter().map(|service| (service.name(), self.service(*service, &folder))).collect();
+            services.iter().map(|service| (service.name(), self.service(*service, cluster))).collect();
 
         let (driver, ipam) = if is_bridge { ("bridge", "default") } else { ("pontoon", "pontoon") };
         let mut network = json!({ "driver": driver, "ipam": { "driver": ipam } });
@@ -132,12 +133,15 @@ impl ComposeFile {
         json!({ "services": services, "networks": { "default": network }, "volumes": volumes }).to_string()
     }
 
-    fn service(&self, service: Service, folder: &str) -> Value {
+    fn service(&self, service: Service, cluster: &Cluster) -> Value {
+        let folder = cluster.file(FOLDER).display().to_string();
+        // At a restart, Docker 20.10 drops the mode of a tmpfs. Podman takes no owner.
+        let access = if has_podman(cluster) { "mode=777" } else { "uid=101" };
+
         let mut mounts = vec![format!("{folder}:/opt"), format!("{folder}/usr:/usr"), format!("{folder}/lib64:/lib64")];
         let mut entry = match service {
-            // The tmpfs needs an owner: at a restart, Docker 20.10 drops a mode.
             Service::Web => json!({
-                "command": ["sh", "-c", START_NGINX], "user": "101", "tmpfs": ["/var/lib/nginx:uid=101"],
+                "command": ["sh", "-c", START_NGINX], "user": "101", "tmpfs": [format!("/var/lib/nginx:{access}")],
                 "ports": [format!("{WEB_PORT}:{WEB_PORT}")],
             }),
             Service::Db => {

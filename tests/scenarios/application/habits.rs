@@ -117,8 +117,8 @@ fn habits_between(client: &Container, server: &Container) -> Vec<Habit> {
 }
 
 /// Returns the answer of a server that has found the name of its caller.
-pub(super) fn recognition(server: Service, client: &str, project: &str) -> String {
-    if server == Service::Db { server.name().to_owned() } else { format!("{client}.{project}_default") }
+pub(super) fn recognition(site: &Site, server: Service, client: &str, project: &str) -> String {
+    if server == Service::Db { server.name().to_owned() } else { site.reverse_name(client, project) }
 }
 
 impl Probe<'_> {
@@ -135,7 +135,7 @@ impl Probe<'_> {
 
     /// Waits until the client gets the answer of the right server.
     pub(super) fn check(&self, site: &Site, survey: &Survey) -> Result<()> {
-        let expected = self.expected(survey);
+        let expected = self.expected(site, survey);
         let attempt = || {
             let answer = self.call(site)?;
             ensure!(answer == expected, "the answer is {answer:?} instead of {expected:?}");
@@ -152,7 +152,7 @@ impl Probe<'_> {
         }
 
         let reload = ["exec", &self.client.name, "sh", "-c", "kill -HUP $(cat /var/lib/nginx/pid)"];
-        site.cluster.engine(self.client.host).docker_args(&reload).map(drop)
+        site.cluster.client(self.client.host).docker_args(&reload).map(drop)
     }
 
     /// Returns the name that leads to the server alone.
@@ -177,10 +177,12 @@ impl Probe<'_> {
         }
     }
 
-    fn expected(&self, survey: &Survey) -> String {
+    fn expected(&self, site: &Site, survey: &Survey) -> String {
         let Self { habit, client, server } = self;
         match habit {
-            Habit::LooksUpCallers | Habit::CallsAtOnce => recognition(server.service, &client.name, &client.project),
+            Habit::LooksUpCallers | Habit::CallsAtOnce => {
+                recognition(site, server.service, &client.name, &client.project)
+            }
             Habit::CallsInTurn => {
                 let peers = survey.values().filter(|other| other.is_peer() && other.project == client.project);
                 let instances: BTreeSet<&str> = peers.map(|peer| &*peer.instance).collect();

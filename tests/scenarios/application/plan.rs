@@ -6,6 +6,8 @@ use rand::{RngExt, SeedableRng};
 
 /// Number of consecutive seeds that have all kinds of steps between them: 1 to 6, 7 to 12, and so on.
 const ROUND: u64 = 6;
+/// Maximum number of replicas of `worker`.
+pub(super) const MOST_WORKERS: usize = 3;
 
 /// A service of the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -68,6 +70,11 @@ pub(super) enum Step {
     Reboot(Part),
     /// As [`Step::Reboot`], but the hosts lose their power.
     PowerCut(Part),
+}
+
+/// Returns the name of the container of a [`Step::Run`] with this number.
+pub(super) fn job_name(step: usize) -> String {
+    format!("job{step}")
 }
 
 /// Choices of the author of the Compose file.
@@ -139,7 +146,7 @@ fn shuffled_events(round: u64) -> Vec<Vec<Step>> {
         vec![Step::Restart(some_services(rng, 1, 1))],
         vec![Step::Restart(Service::ALL.into())],
         vec![Step::Recreate(some_services(rng, 2, 4))],
-        vec![Step::Scale(3), Step::Scale(2)],
+        vec![Step::Scale(MOST_WORKERS), Step::Scale(2)],
         vec![Step::Run],
         vec![Step::DownAndUp(pick(rng, &parts))],
         vec![Step::SecondProject(pick(rng, &Service::ALL))],

@@ -6,13 +6,14 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, Project};
 
 use super::files::{ComposeFile, PEER, admit_by_name};
-use super::plan::{Part, Plan, Service, Step, Variant};
+use super::plan::{MOST_WORKERS, Part, Plan, Service, Step, Variant, job_name};
+use super::podman::{self, has_podman};
 use super::side_by_side;
 
 /// A way to run the application.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Layout {
-    /// One host with Docker alone.
+    /// One host with its engine alone.
     Bridge,
     OneHost,
     TwoHosts,
@@ -21,6 +22,10 @@ pub(super) enum Layout {
 impl Layout {
     pub(super) fn hosts(self) -> usize {
         if self == Self::TwoHosts { 2 } else { 1 }
+    }
+
+    pub(super) fn is_podman_bridge(self, cluster: &Cluster) -> bool {
+        self == Self::Bridge && has_podman(cluster)
     }
 }
 
@@ -48,8 +53,30 @@ pub(super) struct Site<'a> {
 impl<'a> Site<'a> {
     pub(super) fn new(layout: Layout, cluster: &'a mut Cluster, plan: &Plan) -> Result<Self> {
         let file = ComposeFile::new(format!("shop{}", plan.seed), plan.variant, &Service::ALL);
-        admit_by_name(cluster, &file.project)?;
-        Ok(Self { layout, cluster, files: vec![file], variant: plan.variant })
+        let site = Self { layout, cluster, files: vec![file], variant: plan.variant };
+
+        admit_by_name(site.cluster, &site.admitted_names(plan))?;
+        Ok(site)
+    }
+
+    /// Returns the reverse name of a project's container. Podman's bridge omits the network.
+    pub(super) fn reverse_name(&self, container: &str, project: &str) -> String {
+        if self.layout.is_podman_bridge(self.cluster) {
+            container.to_owned()
+        } else {
+            format!("{container}.{project}_default")
+        }
+    }
+
+    /// Returns the common suffix of the reverse names of PostgreSQL's clients, or else each name.
+    fn admitted_names(&self, plan: &Plan) -> Vec<String> {
+        let project = &self.files[0].project;
+        if !self.layout.is_podman_bridge(self.cluster) {
+            return vec![format!(".{project}_default")];
+        }
+
+        let workers = (1..=MOST_WORKERS).map(|replica| format!("{project}-worker-{replica}"));
+        workers.chain([format!("{project}-app-1")]).chain((0..plan.steps.len()).map(job_name)).collect()
     }
 
     pub(super) fn host_of(&self, service: Service) -> usize {
@@ -81,6 +108,11 @@ impl<'a> Site<'a> {
                 self.first_up(&services)
             }
             Step::SecondProject(service) => self.add_second_project(*service),
+            Step::RestartDocker(part) if has_podman(self.cluster) => self.restart_hosts(
+                *part,
+                |site, host| podman::stop(site.cluster, host),
+                |site, host| podman::start(site.cluster, host),
+            ),
             Step::RestartDocker(part) => self.restart_hosts(*part, Self::stop_docker, |_, _| Ok(())),
             Step::Reboot(part) => self.restart_hosts(*part, Self::shut_down, Self::boot),
             Step::PowerCut(part) => self.restart_hosts(*part, |site, host| site.cluster.cut_power(host), Self::boot),
@@ -111,7 +143,12 @@ impl<'a> Site<'a> {
 
     /// Removes all projects with their volumes.
     pub(super) fn clear(&self) -> Result<()> {
-        (0..self.files.len()).try_for_each(|file| self.compose(file, "down --volumes", &Service::ALL))
+        (0..self.files.len()).try_for_each(|file| self.compose(file, "down --volumes", &Service::ALL))?;
+
+        if has_podman(self.cluster) && self.layout != Layout::Bridge {
+            self.files.iter().try_for_each(|file| podman::remove_network(self.cluster, &file.project))?;
+        }
+        Ok(())
     }
 
     /// Returns all services on the hosts of these services.
@@ -128,7 +165,7 @@ impl<'a> Site<'a> {
     /// Writes a project's present file on a host.
     fn project(&self, file: usize, host: usize) -> Result<Project> {
         let text = self.files[file].text(self.cluster, &self.services_on(file, host), self.layout == Layout::Bridge);
-        Project::with_file(ComposeVersion::Newest, self.cluster.engine(host), &self.files[file].project, &text)
+        Project::with_file(ComposeVersion::Newest, self.cluster.client(host), &self.files[file].project, &text)
     }
 
     /// Runs a command of Compose for some services, on all their hosts at once. A command for all services of a host
@@ -171,7 +208,8 @@ impl<'a> Site<'a> {
         side_by_side(commands, |(file, command, services)| self.compose(file, command, &services)).into_iter().collect()
     }
 
-    /// Stops the hosts of a part, prepares each for the start of Docker, and starts Docker on all at once.
+    /// Stops the hosts of a part, prepares each for the start of Docker, and starts Docker on all at once. With podman,
+    /// `prepare` also starts the containers.
     fn restart_hosts(&mut self, part: Part, stop: HostAction<'a>, prepare: HostAction<'a>) -> Result<()> {
         let services = self.variant.services_of(part);
         if self.beside(&services) != services {
@@ -182,6 +220,10 @@ impl<'a> Site<'a> {
         let hosts: Vec<usize> = (0..self.layout.hosts()).filter(is_affected).collect();
         hosts.iter().try_for_each(|host| stop(self, *host))?;
         hosts.iter().try_for_each(|host| prepare(self, *host))?;
+        if has_podman(self.cluster) {
+            return Ok(());
+        }
+
         hosts.iter().try_for_each(|host| self.cluster.engine_mut(*host).spawn())?;
         hosts.iter().try_for_each(|host| self.cluster.engine_mut(*host).wait_ready())
     }
@@ -193,7 +235,7 @@ impl<'a> Site<'a> {
     }
 
     fn shut_down(&mut self, host: usize) -> Result<()> {
-        if self.layout != Layout::Bridge {
+        if self.layout != Layout::Bridge || has_podman(self.cluster) {
             return self.cluster.shut_down(host);
         }
         self.stop_docker(host)?;
@@ -201,6 +243,10 @@ impl<'a> Site<'a> {
     }
 
     fn boot(&mut self, host: usize) -> Result<()> {
+        if has_podman(self.cluster) {
+            return self.cluster.boot(host);
+        }
+
         self.cluster.boot_without_engine(host)?;
         if self.layout == Layout::Bridge {
             remove_pontoon(self.cluster)?;

@@ -12,6 +12,7 @@ use serde_json::Value;
 
 use super::files::WEB_PORT;
 use super::plan::Service;
+use super::podman::has_podman;
 use super::site::Site;
 
 /// Time limit for all programs to listen after a step.
@@ -28,7 +29,7 @@ pub(super) struct Container {
     pub(super) instance: String,
     /// Time of the last start.
     pub(super) started: String,
-    /// Docker's view of the address. No verdict on Pontoon depends on this value.
+    /// The engine's view of the address. No verdict on Pontoon depends on this value.
     pub(super) address: String,
     netns: Netns,
 }
@@ -53,7 +54,7 @@ pub(super) fn survey(site: &Site) -> Result<Survey> {
 }
 
 fn log(site: &Site, name: &str, service: Service) -> String {
-    let output = site.cluster.engine(site.host_of(service)).docker_command(&["logs", "--tail", "3", name]).output();
+    let output = site.cluster.client(site.host_of(service)).docker_command(&["logs", "--tail", "3", name]).output();
     let errors = output.map(|output| output.stderr).unwrap_or_default();
     format!("the log ends with {:?}", String::from_utf8_lossy(&errors))
 }
@@ -61,12 +62,17 @@ fn log(site: &Site, name: &str, service: Service) -> String {
 impl Container {
     fn inspect(site: &Site, name: &str, project: &str, service: Service) -> Result<Self> {
         let host = site.host_of(service);
-        let inspected = site.cluster.engine(host).get(&format!("/containers/{name}/json"))?;
+        let inspected = site.cluster.client(host).get(&format!("/containers/{name}/json"))?;
         let state = &inspected["State"];
         ensure!(state["Status"] == "running", "{state}");
 
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-        let netns = Netns::of_process(state["Pid"].as_u64().context("no process")?.try_into()?);
+        let netns = if has_podman(site.cluster) {
+            // A booted host has its own process ids.
+            site.cluster.podman(host).netns(name)?
+        } else {
+            Netns::of_process(state["Pid"].as_u64().context("no process")?.try_into()?)
+        };
         Ok(Self {
             name: name.to_owned(),
             project: project.to_owned(),

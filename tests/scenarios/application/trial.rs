@@ -7,7 +7,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::Cluster;
 
 use super::habits::{Habit, Probe, probes, recognition};
-use super::plan::{Plan, Service, Step};
+use super::plan::{Plan, Service, Step, job_name};
 use super::side_by_side;
 use super::site::{Layout, Site};
 use super::survey::{Survey, survey};
@@ -59,7 +59,7 @@ impl Trial<'_> {
     fn take(&mut self, number: usize, step: &Step) -> Result<()> {
         self.site.apply(step)?;
         if matches!(step, Step::Run) {
-            self.judge_job(&format!("job{number}"))?;
+            self.judge_job(&job_name(number))?;
         }
 
         let after = survey(&self.site)?;
@@ -130,7 +130,7 @@ impl Trial<'_> {
 
             self.count(habit);
             let answer = output.lines().find_map(|line| line.strip_prefix(server.name())).unwrap_or(&output).trim();
-            if answer != recognition(server, name, &self.site.files[0].project) {
+            if answer != recognition(&self.site, server, name, &self.site.files[0].project) {
                 self.fail(habit, &format!("{name} to {}: {answer}", server.name()));
             }
         }

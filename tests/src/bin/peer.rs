@@ -219,12 +219,18 @@ fn in_turn(names: [&str; 2]) -> Result<String> {
     Ok(lines.join("\n"))
 }
 
-/// Returns at least one record, directly from Docker's resolver. The C library would sort the addresses, and Rust has
+/// Returns the first name server of the container.
+fn name_server() -> Result<IpAddr> {
+    let file = fs::read_to_string("/etc/resolv.conf")?;
+    Ok(file.lines().find_map(|line| line.strip_prefix("nameserver ")).context("no name server")?.parse()?)
+}
+
+/// Returns at least one record, directly from the name server. The C library would sort the addresses, and Rust has
 /// no call for reverse names.
 fn records(name: &str, kind: RecordType) -> Result<Vec<RData>> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0))?;
     socket.set_read_timeout(Some(DNS_TIMEOUT))?;
-    socket.connect(SocketAddr::from(([127, 0, 0, 11], 53)))?;
+    socket.connect(SocketAddr::new(name_server()?, 53))?;
     socket.send(&question(name, kind)?.to_vec()?)?;
 
     let mut buffer = [0; 4096];

@@ -60,7 +60,7 @@ impl Databases {
         self.closed.lock()[host] = None;
         *self.current.lock() = host;
 
-        if cluster.engine(host).get(&format!("/containers/{}/json", Ledger::DB)).is_ok() {
+        if cluster.client(host).get(&format!("/containers/{}/json", Ledger::DB)).is_ok() {
             cluster.cli(host).run("choose db")?;
         } else {
             self.compose(cluster, host, "up -d")?;

@@ -9,9 +9,19 @@ use pontoon_tests::lab::Cluster;
 
 /// Cuts each file of a daemon's table to half its length.
 pub(crate) fn damage_table(cluster: &mut Cluster, host: usize) -> Result<()> {
+    halve_files(&cluster.daemon(host).data_dir().join("table"))
+}
+
+fn halve_files(folder: &Path) -> Result<()> {
     // A daemon that has found its table damaged has none until a majority answers.
-    for entry in fs::read_dir(cluster.daemon(host).data_dir().join("table")).into_iter().flatten() {
-        let file = OpenOptions::new().write(true).open(entry?.path())?;
+    for entry in fs::read_dir(folder).into_iter().flatten() {
+        let path = entry?.path();
+        if path.is_dir() {
+            halve_files(&path)?;
+            continue;
+        }
+
+        let file = OpenOptions::new().write(true).open(path)?;
         file.set_len(file.metadata()?.len() / 2)?;
     }
     Ok(())

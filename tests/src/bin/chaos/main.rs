@@ -11,6 +11,7 @@ mod databases;
 mod datagrams;
 mod folders;
 mod networkless;
+mod podman;
 mod policy;
 mod projects;
 mod record;
@@ -29,7 +30,7 @@ use anyhow::{Result, ensure};
 use clap::Parser;
 use parking_lot::Mutex;
 use pontoon_tests::elapse;
-use pontoon_tests::lab::{Clock, Cluster, Disk, EngineKind, Options, run_with};
+use pontoon_tests::lab::{Clock, Cluster, Disk, EngineKind, Options, Software, run_with};
 
 use networkless::NetworkWatch;
 use record::Record;
@@ -60,18 +61,25 @@ struct CommandLine {
     /// Number of the first seeded episode, to repeat a failure sooner
     #[arg(long, default_value_t = 1)]
     from: usize,
+    /// Give the last host podman instead of Docker
+    #[arg(long)]
+    podman: bool,
 }
 
 fn main() -> ExitCode {
     let options = CommandLine::parse();
     let seed = options.seed.unwrap_or_else(|| rand::random_range(0..1_000_000));
-    let again = format!("make chaos MINUTES={} SEED={seed} HOSTS={}", options.minutes, options.hosts);
+    let engine = if options.podman { " ENGINE=podman" } else { "" };
+    let again = format!("make chaos MINUTES={} SEED={seed} HOSTS={}{engine}", options.minutes, options.hosts);
     println!("{again}");
+
+    let hosts = usize::from(options.hosts);
+    let booted = Vec::from_iter(options.podman.then_some(Software::PODMAN));
     // Docker 20.10 and the newest engine take turns as the engine of the first host.
     let kinds = [EngineKind::Debian, EngineKind::NEWEST].into_iter().cycle();
-    let engines: Vec<_> = kinds.skip(usize::from(seed.is_multiple_of(2))).take(options.hosts.into()).collect();
+    let engines: Vec<_> = kinds.skip(usize::from(seed.is_multiple_of(2))).take(hosts - booted.len()).collect();
     let record = Record::new();
-    let result = run_with(Options { hosts: engines.len(), engines, ..Options::default() }, |cluster| {
+    let result = run_with(Options { hosts, engines, booted, ..Options::default() }, |cluster| {
         let result = run(cluster, &options, seed, &record);
         if result.is_err() || record.has_violations() {
             println!("The logs of the daemons and engines are in {}", keep_logs(cluster)?.display());
@@ -132,6 +140,9 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
 fn hardware(cluster: &mut Cluster, host: usize) -> Result<Hardware> {
     let clock = Clock::new(cluster.file(&format!("clock-{host}")))?;
     cluster.daemon(host).options_mut().env = clock.environment()?;
+    if podman::is_on(cluster, host) {
+        podman::prepare(cluster, host)?;
+    }
     Ok(Hardware { clock, disk: Disk::under(cluster, host)? })
 }
 
@@ -164,7 +175,11 @@ fn keep_logs(cluster: &mut Cluster) -> Result<PathBuf> {
     fs::create_dir(&dir)?;
     for host in 0..cluster.hosts().len() {
         fs::copy(cluster.daemon(host).log(), dir.join(format!("h{}-pontoond.log", host + 1)))?;
-        fs::copy(cluster.engine(host).log(), dir.join(format!("h{}-dockerd.log", host + 1)))?;
+        if podman::is_on(cluster, host) {
+            fs::write(dir.join(format!("h{}-journal.log", host + 1)), podman::journal(cluster, host))?;
+        } else {
+            fs::copy(cluster.engine(host).log(), dir.join(format!("h{}-dockerd.log", host + 1)))?;
+        }
     }
     Ok(dir)
 }

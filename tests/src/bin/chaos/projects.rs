@@ -1,4 +1,7 @@
 //! Projects with names that the cluster has never seen. Each host runs one such project, with a service and a port.
+//!
+//! A host with podman runs none: there, a new network needs a majority, and `down` leaves the network in the cluster.
+//! That host must still serve the ports of the other hosts' projects, and forget their networks.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -12,7 +15,7 @@ use pontoon_tests::wait_for;
 use crate::app::{self, PORT};
 use crate::record::{Kind, Record};
 use crate::schedule::Launch;
-use crate::servers;
+use crate::{podman, servers};
 
 /// Name of each project's service.
 const SERVICE: &str = "site";
@@ -109,6 +112,10 @@ impl Projects {
 
     /// Replaces the project of a host. No fault excuses a failure, because the daemon and the engine of this host run.
     pub(crate) fn launch(&mut self, cluster: &Cluster, host: usize, launch: Launch, record: &Record) {
+        if podman::is_on(cluster, host) {
+            return record.note("  omitted: the host has podman");
+        }
+
         let site = self.choose(host, launch);
         record.note(format!("  the project is {}, with port {}", site.name(), site.port));
 
@@ -155,7 +162,7 @@ impl Projects {
     fn all_serve(&self, cluster: &Cluster, record: &Record) -> Result<()> {
         let hosts = 0..self.running.len();
 
-        for (host, site) in self.running.iter().enumerate() {
+        for (host, site) in self.running.iter().enumerate().filter(|(host, _)| !podman::is_on(cluster, *host)) {
             let site = site.context("a host has no project")?;
             let backends: Vec<usize> = hosts.clone().filter(|&other| self.running[other] == Some(site)).collect();
 
@@ -168,7 +175,7 @@ impl Projects {
     fn none_is_left(&self, cluster: &Cluster) -> Result<()> {
         for host in 0..self.running.len() {
             let of_daemon = cluster.cli(host).run("network ls --stale")?["networks"].to_string();
-            let of_engine = cluster.engine(host).get("/networks")?.to_string();
+            let of_engine = cluster.client(host).get("/networks")?.to_string();
 
             for site in self.removed.iter().filter(|&&site| !self.running.contains(&Some(site))) {
                 let network = format!("{}_default", site.name());

@@ -4,17 +4,18 @@ use std::collections::BTreeSet;
 use std::fs;
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpStream};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use nix::ifaddrs::getifaddrs;
 use parking_lot::Mutex;
 use pontoon_tests::lab::dns::DnsClient;
-use pontoon_tests::lab::{Cluster, Namespaces, Netns};
+use pontoon_tests::lab::{Cluster, Netns, OUTSIDE};
 use rand::seq::IndexedRandom;
 
 use crate::app::{self, PAGE, PORT, SERVICES};
+use crate::podman;
 use crate::record::{Kind, Record};
 
 /// Timeout for a DNS answer, a connection and the answer of a server.
@@ -22,9 +23,28 @@ pub(crate) const TIMEOUT: Duration = Duration::from_millis(700);
 /// First byte of the addresses in the cluster's pool. Of the servers' networks, only the open one is there.
 const POOL: u8 = 10;
 
-/// Namespaces of the hosts. `None`: the host is off.
+/// The cgroup below which an engine has its containers.
+#[derive(Debug, Clone)]
+struct EngineGroup {
+    path: PathBuf,
+    is_podman: bool,
+}
+
+impl EngineGroup {
+    fn of(cluster: &Cluster, host: usize) -> Option<Self> {
+        let is_podman = podman::is_on(cluster, host);
+        let path = if is_podman {
+            cluster.booted(host).path("/sys/fs/cgroup/machine.slice")
+        } else {
+            cluster.hosts()[host].namespaces()?.path("/sys/fs/cgroup/docker")
+        };
+        Some(Self { path, is_podman })
+    }
+}
+
+/// Engines of the hosts. A host that is off has `None`, or a path that leads nowhere.
 #[derive(Debug)]
-pub(crate) struct Hosts(Mutex<Vec<Option<Namespaces>>>);
+pub(crate) struct Hosts(Mutex<Vec<Option<EngineGroup>>>);
 
 impl Hosts {
     pub(crate) fn of(cluster: &Cluster) -> Self {
@@ -33,9 +53,9 @@ impl Hosts {
         hosts
     }
 
-    /// Reads the namespaces again, after a power cut or a boot.
+    /// Finds the cgroups again, after a power cut or a boot.
     pub(crate) fn update(&self, cluster: &Cluster) {
-        *self.0.lock() = cluster.hosts().iter().map(|host| host.namespaces()).collect();
+        *self.0.lock() = (0..cluster.hosts().len()).map(|host| EngineGroup::of(cluster, host)).collect();
     }
 
     pub(crate) fn count(&self) -> usize {
@@ -44,9 +64,9 @@ impl Hosts {
 
     /// Returns the running servers of a host.
     pub(crate) fn servers(&self, host: usize) -> Vec<Server> {
-        let namespaces = self.0.lock()[host];
-        let groups = namespaces.and_then(|namespaces| fs::read_dir(namespaces.path("/sys/fs/cgroup/docker")).ok());
-        groups.into_iter().flatten().filter_map(|group| Server::in_cgroup(&group.ok()?.path())).collect()
+        let Some(EngineGroup { path, is_podman }) = self.0.lock()[host].clone() else { return Vec::new() };
+        let groups = fs::read_dir(path);
+        groups.into_iter().flatten().filter_map(|group| Server::in_cgroup(&group.ok()?.path(), is_podman)).collect()
     }
 }
 
@@ -55,16 +75,18 @@ impl Hosts {
 pub(crate) struct Server {
     pub(crate) container: String,
     pid: u32,
+    is_podman: bool,
 }
 
 impl Server {
-    fn in_cgroup(group: &Path) -> Option<Self> {
-        let processes = fs::read_to_string(group.join("cgroup.procs")).ok()?;
+    fn in_cgroup(group: &Path, is_podman: bool) -> Option<Self> {
+        let list = if is_podman { "container/cgroup.procs" } else { "cgroup.procs" };
+        let processes = fs::read_to_string(group.join(list)).ok()?;
         let pid: u32 = processes.lines().next()?.parse().ok()?;
         // Before the start of the server, the process may still have the namespaces of its host.
         fs::read_to_string(format!("/proc/{pid}/comm")).ok().filter(|name| name == "httpd\n")?;
         let page = fs::read_to_string(format!("/proc/{pid}/root{PAGE}")).ok()?;
-        Some(Self { container: page.split_whitespace().last()?.to_owned(), pid })
+        Some(Self { container: page.split_whitespace().last()?.to_owned(), pid, is_podman })
     }
 
     pub(crate) fn netns(&self) -> Netns {
@@ -85,6 +107,10 @@ impl Server {
     }
 
     pub(crate) fn resolve(&self, name: &str) -> Result<Vec<IpAddr>> {
+        // Podman gives a container the name server of its host.
+        if self.is_podman {
+            return DnsClient::of_server(self.netns(), OUTSIDE.into(), TIMEOUT)?.addresses(name);
+        }
         DnsClient::in_netns(self.netns(), TIMEOUT)?.addresses(name)
     }
 

@@ -12,13 +12,13 @@ use serde_json::Value;
 use crate::app::{self, DECLARATIONS, NETWORK, SERVICES};
 use crate::balancers::Balancer;
 use crate::databases::Databases;
-use crate::folders;
 use crate::policy::PolicyWatch;
 use crate::projects::Projects;
 use crate::record::{Kind, Record};
 use crate::schedule::{Deployment, Event, Fault, Harm, Launch, Takeover};
 use crate::servers::{self, Hosts};
 use crate::status::Writes;
+use crate::{folders, podman};
 
 /// Time limit for each part of the recovery after the last fault.
 const RECOVERY: Duration = Duration::from_secs(45);
@@ -70,8 +70,9 @@ impl<'a> Stage<'a> {
             hardware,
         };
         for host in 0..writes.len() {
-            let engine = stage.cluster.engine(host);
-            record.note(format!("h{} has Docker {}", host + 1, engine.version()?));
+            let engine = stage.cluster.client(host);
+            let name = if podman::is_on(stage.cluster, host) { "podman" } else { "Docker" };
+            record.note(format!("h{} has {name} {}", host + 1, engine.version()?));
             stage.compose(host, "up -d")?;
             stage.carry_out(Event::Launch(host, Launch::New))?;
         }
@@ -166,6 +167,8 @@ impl<'a> Stage<'a> {
             Harm::DaemonPause => self.cluster.daemon(host).pause(),
             Harm::DaemonKill => self.cluster.daemon(host).kill9(),
             Harm::DaemonStop => self.cluster.daemon(host).term().map(drop),
+            Harm::EnginePause if podman::is_on(self.cluster, host) => podman::pause(self.cluster, host),
+            Harm::EngineKill if podman::is_on(self.cluster, host) => podman::kill9(self.cluster, host),
             Harm::EnginePause => self.cluster.engine(host).pause(),
             Harm::EngineKill => self.cluster.engine_mut(host).kill9(),
             Harm::FullDisk => self.hardware[host].disk.leave(0),
@@ -192,6 +195,8 @@ impl<'a> Stage<'a> {
             Harm::Isolation | Harm::TwoWayCut | Harm::OneWayCut => self.cut_links(),
             Harm::DaemonPause => self.cluster.daemon(host).resume(),
             Harm::DaemonKill | Harm::DaemonStop | Harm::DamagedTable => self.cluster.daemon(host).up(),
+            Harm::EnginePause if podman::is_on(self.cluster, host) => podman::resume(self.cluster, host),
+            Harm::EngineKill if podman::is_on(self.cluster, host) => podman::start(self.cluster, host),
             Harm::EnginePause => self.cluster.engine(host).resume(),
             Harm::EngineKill => self.cluster.engine_mut(host).start(),
             Harm::FullDisk => self.hardware[host].disk.empty(),
@@ -223,7 +228,7 @@ impl<'a> Stage<'a> {
     }
 
     fn compose(&self, host: usize, line: &str) -> Result<()> {
-        app::compose(self.cluster.engine(host), host, line)
+        app::compose(self.cluster.client(host), host, line)
     }
 
     /// Deploys on a host. No fault excuses a failure, because the daemon and the engine of this host run.
@@ -231,14 +236,14 @@ impl<'a> Stage<'a> {
         let each = |verb: &str| {
             SERVICES[host].iter().try_for_each(|service| {
                 let request = format!("POST /containers/{}/{verb}", app::container(service, host));
-                self.cluster.engine(host).api(&request, &Value::Null).map(drop)
+                self.cluster.client(host).api(&request, &Value::Null).map(drop)
             })
         };
         let result = match deployment {
             Deployment::DownUp => self.compose(host, "down").and_then(|()| self.compose(host, "up -d")),
             Deployment::Recreate => self.compose(host, "up -d --force-recreate"),
             Deployment::StopStart => each("stop").and_then(|()| each("start")),
-            Deployment::Exchange => app::exchange(self.cluster.engine(host)),
+            Deployment::Exchange => app::exchange(self.cluster.client(host)),
         };
         self.record.judge(Kind::Refusal, result);
 
@@ -281,7 +286,7 @@ impl<'a> Stage<'a> {
         for (host, services) in SERVICES.iter().enumerate().take(self.writes.len()) {
             for service in *services {
                 let name = app::container(service, host);
-                let found = self.cluster.engine(host).get(&format!("/containers/{name}/json")).unwrap_or_default();
+                let found = self.cluster.client(host).get(&format!("/containers/{name}/json")).unwrap_or_default();
                 let (state, address) = (&found["State"], &found["NetworkSettings"]["Networks"][NETWORK]["IPAddress"]);
                 self.record.note(format!("  {name}: {} at {address}, error {}", state["Status"], state["Error"]));
             }
