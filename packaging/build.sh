@@ -70,6 +70,8 @@ notices >"$STAGE/doc/third-party-notices"
 cp CHANGELOG.md "$STAGE/doc/changelog"
 debian_changelog >"$STAGE/changelog.Debian"
 make --no-print-directory install PREFIX=/usr DESTDIR="$STAGE"
+# The scripts of the packages create the links for CNI.
+packaging/cni-links.sh remove /usr/bin/pontoon "$STAGE"
 gzip -9 --no-name "$STAGE"/doc/* "$STAGE"/changelog.Debian "$STAGE"/usr/share/man/*/*
 
 # The tarball is for /usr/local.

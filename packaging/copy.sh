@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Copies built programs, units, completions and manual pages into a prefix: `packaging/copy.sh PROGRAMS PREFIX [DESTDIR]`.
+# Copies built programs, plugins, units, completions and manual pages into a prefix: `packaging/copy.sh PROGRAMS PREFIX [DESTDIR]`.
 # The script uses sudo only if the user cannot write there. STRIP and RUN are as in the Makefile.
 set -euo pipefail
 umask 022
@@ -17,6 +17,7 @@ trap 'rm -rf "$stage"' EXIT
 put() { install -D -m 644 /dev/stdin "$stage/$1"; }
 
 install -D --strip --strip-program="${STRIP:-strip}" -m 755 -t "$stage/bin" "$programs"/{pontoond,pontoon}
+install -D -m 755 "$here/cni-links.sh" "$stage/libexec/pontoon/cni-links"
 sed "s|/usr/local/bin|$prefix/bin|" "$here/pontoond.service" | put lib/systemd/system/pontoond.service
 put lib/systemd/system/pontoond-docker.socket <"$here/pontoond-docker.socket"
 put lib/systemd/system/pontoond-discovery.socket <"$here/pontoond-discovery.socket"
@@ -36,9 +37,14 @@ owner=()
 # shellcheck disable=SC2016  # The inner shell expands the variables.
 find "$stage" -type f -printf '%m\0%P\0' |
   "${owner[@]}" xargs -0 -n 2 sh -c 'install -D -m "$2" "$0/$3" "$1/$3"' "$stage" "$destdir$prefix"
+"${owner[@]}" mkdir -p "$destdir$prefix/libexec/netavark"
+"${owner[@]}" ln -sfT ../../bin/pontoon "$destdir$prefix/libexec/netavark/pontoon"
+
+# systemd and podman search only these two prefixes. An installation elsewhere stays within its prefix.
+is_searched() { [[ ${prefix%/} == /usr || ${prefix%/} == /usr/local ]]; }
+if is_searched; then "${owner[@]}" "$here/cni-links.sh" add "${prefix%/}/bin/pontoon" "$destdir"; fi
 
 [[ -z $destdir ]] || exit 0
 printf 'Pontoon is in %s. Create the group and start the daemon, as root:\n\n' "$prefix"
-# systemd searches only these two prefixes.
-[[ ${prefix%/} == /usr || ${prefix%/} == /usr/local ]] || echo "  $prefix/bin/pontoond --units /usr/local/lib"
+is_searched || echo "  $prefix/bin/pontoond --units /usr/local/lib"
 echo "  systemd-sysusers && systemctl daemon-reload && systemctl enable pontoond && systemctl restart pontoond"

@@ -36,6 +36,7 @@ get() {
 # Installs the tarball, and does the work of a package's scripts.
 unpack() {
     tar -xzf "$1" -C /usr/local --strip-components=1 --no-overwrite-dir
+    /usr/local/libexec/pontoon/cni-links add /usr/local/bin/pontoon
     getent group pontoon >/dev/null || groupadd --system pontoon
     if [ -d /run/systemd/system ]; then
         systemctl daemon-reload

@@ -9,13 +9,15 @@ maintainer: ${MAINTAINER}
 license: MIT OR Apache-2.0
 description: |
   Container networks that span many hosts
-  Pontoon connects Docker containers on different Linux hosts. Containers of a
-  network reach each other by name and by address, on every host. Each host runs
-  one daemon, pontoond. Pontoon needs no Consul, etcd, Swarm or Kubernetes.
+  Pontoon connects the containers of Docker, podman, containerd and Nomad on
+  different Linux hosts. Containers of a network reach each other by name and by
+  address, on every host. Each host runs one daemon, pontoond. Pontoon needs no
+  Consul, etcd, Swarm or Kubernetes.
 
 contents:
   - { src: "${STAGE}/usr/bin", dst: /usr/bin, type: tree, expand: true }
   - { src: "${STAGE}/usr/lib", dst: /usr/lib, type: tree, expand: true }
+  - { src: "${STAGE}/usr/libexec", dst: /usr/libexec, type: tree, expand: true }
   - { src: "${STAGE}/usr/share/bash-completion", dst: /usr/share/bash-completion, type: tree, expand: true }
   - { src: "${STAGE}/usr/share/fish", dst: /usr/share/fish, type: tree, expand: true }
   - { src: "${STAGE}/usr/share/man", dst: /usr/share/man, type: tree, expand: true }

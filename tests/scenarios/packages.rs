@@ -2,6 +2,7 @@
 
 mod boots;
 mod independence;
+mod links;
 
 use std::fs;
 use std::io::{Read, Write};
@@ -207,7 +208,8 @@ fn try_rpm(machine: &Machine) -> Result<()> {
     let rpm = "rpm $(rpm --force-debian --version >/dev/null 2>&1 && echo --force-debian || true)";
     machine.run(&format!("{rpm} --install --nodeps /release/*.rpm; systemctl start pontoond"))?;
     check_service(machine)?;
-    let removed = "! systemctl is-active pontoond && ! test -e /usr/bin/pontoond";
+    links::plugins_answer(machine, "/usr")?;
+    let removed = "! systemctl is-active pontoond && ! test -e /usr/bin/pontoond && ! test -L /opt/cni/bin/pontoon";
     machine.run(&format!("{rpm} --erase pontoon && {removed}")).map(drop)
 }
 
@@ -221,6 +223,7 @@ fn try_tarball(machine: &Machine) -> Result<()> {
     ensure!(output.contains("does not run systemd"), "{output}");
     let process = || machine.run(&format!("{install}; systemctl show --property MainPID pontoond"));
     ensure!(process()? != process()?, "the upgrade has not restarted the daemon");
+    links::plugins_answer(machine, "/usr/local")?;
     let output = machine.run("dpkg --install /release/next.deb 2>&1")?;
     ensure!(output.contains("another Pontoon"), "{output}");
     Ok(())
@@ -262,6 +265,7 @@ fn install(machines: &[Machine]) -> Result<IpAddr> {
     println!("the commands of README.md took {took:?}");
     bench_bound(took, README_LIMIT);
     machines.iter().try_for_each(check_service)?;
+    links::plugins_answer(&machines[0], "/usr")?;
 
     machines[1].run("docker run --detach --net my-overlay --name db busybox")?;
     let address = "docker inspect --format '{{(index .NetworkSettings.Networks \"my-overlay\").IPAddress}}' db";
@@ -403,7 +407,10 @@ fn the_files_of_make_install_connect_two_hosts_before_release() -> Result<()> {
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     };
-    without_a_package("From a clone", build, |machines| the_unit_never_gives_up_and_may_bind_a_low_port(&machines[1]))
+    without_a_package("From a clone", build, |machines| {
+        links::plugins_answer(&machines[0], "/usr/local")?;
+        the_unit_never_gives_up_and_may_bind_a_low_port(&machines[1])
+    })
 }
 
 #[test]
