@@ -484,14 +484,21 @@ async fn defer_down(member: &Member, network: &Network, removal: Removal) -> Res
 }
 
 /// Tells why the cluster keeps a network that the engine has removed.
-fn keep(member: &Member, network: &Network, removal: Removal, DaemonError { message, hint, .. }: &DaemonError) {
+fn keep(member: &Member, network: &Network, removal: Removal, error: &DaemonError) {
+    let DaemonError { message, hint, .. } = error;
     info!(network = network.name, reason = %message, "a network that the engine has removed stays");
 
     // Docker answers the next creation with "already exists", and never asks the driver.
     if removal == Removal::Named && !is_of_compose(network) {
+        // The warning outlasts an outage.
+        let why = if error.is_unwritten() {
+            "the cluster had no majority at its removal; remove it again when pontoon status shows a leader".to_owned()
+        } else {
+            format!("{message}; {hint}")
+        };
         member
             .warnings
-            .add_past(format!("Docker got a removed network back, with its old settings: {message}; {hint}"));
+            .add_past(format!("Docker got the removed network {} back, with its old settings: {why}", network.name));
     }
 }
 

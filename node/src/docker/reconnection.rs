@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use pontoon_proto::ShellCommand;
 use pontoon_rules::containers::seen::SeenContainer;
+use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_store::write_durably;
 use serde::{Deserialize, Serialize};
 
@@ -37,7 +38,7 @@ pub(super) struct Reconnection<'a> {
     file: PathBuf,
     /// Containers by the engine's id.
     detached: BTreeMap<String, Detached>,
-    warnings: Vec<String>,
+    warnings: Vec<Warning>,
 }
 
 impl<'a> Reconnection<'a> {
@@ -70,7 +71,7 @@ impl<'a> Reconnection<'a> {
     }
 
     /// Puts the containers on the network that has the name now. Returns the warnings.
-    pub(super) async fn attach(mut self) -> Result<Vec<String>, MoveError> {
+    pub(super) async fn attach(mut self) -> Result<Vec<Warning>, MoveError> {
         for (id, container) in &self.detached {
             let result = self.attach_one(id, container).await;
             self.warnings.extend(result.unwrap_or_else(|error| Some(loss(self.network, &error.to_string()))));
@@ -85,7 +86,7 @@ impl<'a> Reconnection<'a> {
         &self,
         id: &str,
         Detached { name, settings }: &Detached,
-    ) -> Result<Option<String>, EngineError> {
+    ) -> Result<Option<Warning>, EngineError> {
         let network = self.network;
         let Some(found) = self.engine.inspect(id).await? else { return Ok(None) };
 
@@ -94,20 +95,17 @@ impl<'a> Reconnection<'a> {
             self.engine.attach(name, network, settings.clone()).await?;
         }
 
-        Ok(found.state.running.then(|| {
-            format!(
-                "container {name} has another address and interface on network {network}; if its program depends on the \
-                 old ones, run {}",
-                ShellCommand::new("docker restart").arg(name)
-            )
-        }))
+        let evidence = format!("container {name} has another address and interface on network {network}");
+        let cure =
+            format!("if its program depends on the old ones, run {}", ShellCommand::new("docker restart").arg(name));
+        Ok(found.state.running.then(|| Code::ContainerMoved.with(evidence, cure).about(id)))
     }
 }
 
 /// Returns the warning for a network whose containers cannot move.
-pub(super) fn loss(network: &str, why: &str) -> String {
-    format!(
-        "containers have lost the network {network}: {why}; remove them and create them again, for example with docker \
-         compose down and docker compose up"
+pub(super) fn loss(network: &str, why: &str) -> Warning {
+    Code::ChangeUndone.with(
+        format!("containers have lost the network {network}: {why}"),
+        "remove them and create them again, for example with docker compose down and docker compose up",
     )
 }

@@ -238,6 +238,9 @@ impl<'a> EngineWatcher<'a> {
         note_start(self.sync, event);
         self.exits.note(event);
         self.pending.note_run(event);
+        if event.action == "die" {
+            self.sync.member.warnings.retain(Code::ContainerMoved, |container| container != event.actor.id);
+        }
 
         // A scan of the empty scope lists nothing, but marks the stopping containers for services and discovery.
         let needs_signals = |state: &State| !state.services.is_empty() || state.has_discovery();

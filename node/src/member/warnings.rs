@@ -15,8 +15,8 @@ const PAST_AGE: Duration = Duration::from_secs(3600);
 pub(crate) struct Warnings {
     /// Problems that last until their task ends them.
     present: Mutex<BTreeMap<Code, Vec<Warning>>>,
-    /// Texts about changes without effect, each with the time of its latest occurrence; the oldest first.
-    past: Mutex<VecDeque<(Instant, String)>>,
+    /// Warnings about past changes, each with the time of its latest occurrence; the oldest first.
+    past: Mutex<VecDeque<(Instant, Warning)>>,
 }
 
 impl Warnings {
@@ -46,6 +46,8 @@ impl Warnings {
 
     /// Keeps only those warnings of a kind whose subjects still have the problem.
     pub(crate) fn retain(&self, code: Code, has_problem: impl Fn(&str) -> bool) {
+        self.past.lock().retain(|(_, warning)| warning.code != code || has_problem(&warning.subject));
+
         if let Some(kind) = self.present.lock().get_mut(&code) {
             kind.retain(|warning| has_problem(&warning.subject));
         }
@@ -53,9 +55,14 @@ impl Warnings {
 
     /// Warns for an hour of a change without effect. The text has the form `evidence; cure`.
     pub(crate) fn add_past(&self, text: String) {
+        self.add_for_an_hour(Code::ChangeUndone.of_text(text));
+    }
+
+    /// Adds a warning that ends after an hour, or earlier through [`Self::retain`].
+    pub(crate) fn add_for_an_hour(&self, warning: Warning) {
         let mut past = self.past.lock();
-        past.retain(|(_, known)| *known != text);
-        past.push_back((Instant::now(), text));
+        past.retain(|(_, known)| *known != warning);
+        past.push_back((Instant::now(), warning));
 
         if past.len() > MAX_OF_KIND {
             past.pop_front();
@@ -76,8 +83,8 @@ impl Warnings {
         let mut past = self.past.lock();
         past.retain(|(at, _)| now.saturating_duration_since(*at) < PAST_AGE);
 
-        let undone = past.iter().map(|(_, text)| Code::ChangeUndone.of_text(text));
-        undone.chain(self.present.lock().values().flatten().cloned()).collect()
+        let recent = past.iter().map(|(_, warning)| warning.clone());
+        recent.chain(self.present.lock().values().flatten().cloned()).collect()
     }
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind};
+use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::{Value, json};
@@ -221,6 +221,22 @@ fn one_new_name_on_20_10_before_release() -> Result<()> {
 #[test]
 fn one_new_name_keeps_the_policy_of_the_log_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| one_name_on_both_sides(cluster, 0))
+}
+
+#[test]
+fn the_warning_about_a_moved_container_ends_with_its_restart_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        one_name_on_both_sides(cluster, 1)?;
+        shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["docker restart web2"]))?;
+
+        cluster.engine(1).docker("restart -t 0 web2")?;
+        let web = serve_on(cluster, 1, NETWORK, "web2")?;
+        serve_on(cluster, 0, NETWORK, "app1")?.to(&web.addresses).leads_to(&["web2"])?;
+        shows(cluster, 1, "status", |status| {
+            let warnings = &status["warnings"];
+            !mentions(warnings, &["docker restart web2"]) && mentions(warnings, &["docker restart app2"])
+        })
+    })
 }
 
 /// The first name is in the log, and the second name is only a draft.
@@ -442,5 +458,38 @@ fn an_unreported_container_brings_a_removed_network_back_with_its_policy_before_
         appears(cluster, 0, "app")?;
         run_on(cluster, 0, "app", "app0", "")?;
         reaches(cluster, 0, "app0", before)
+    })
+}
+
+#[test]
+fn a_project_with_many_drafts_starts_again_after_down_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let names = Vec::from_iter((0..14).map(|number| format!("n{number}")));
+        let network = json!({ "driver": "pontoon", "ipam": { "driver": "pontoon" } });
+        let networks = Value::from_iter(names.iter().map(|name| (name, network.clone())));
+        let file = json!({ "services": { "web": { "image": IMAGE, "networks": names } }, "networks": networks });
+
+        cluster.drop_between(&CUT)?;
+        let project = Project::with_file(ComposeVersion::Newest, cluster.engine(1), "many", &file.to_string())?;
+        ["up -d", "down", "up -d"].iter().try_for_each(|line| project.run(line).map(drop))
+    })
+}
+
+#[test]
+fn a_draft_that_docker_has_lost_frees_its_name_at_once_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.drop_between(&CUT)?;
+        let shop = Shop::up(cluster, 1, "shop", ENFORCE)?;
+        shop.project.run("stop")?;
+
+        let info = cluster.engine(1).get("/info")?;
+        let root = info["DockerRootDir"].as_str().context("no folder")?;
+        let database = cluster.engine(1).namespaces().path(format!("{root}/network/files/local-kv.db"));
+        cluster.engine_mut(1).stop()?;
+        fs::remove_file(database)?;
+        cluster.engine_mut(1).start()?;
+
+        shop.project.run("up -d --force-recreate")?;
+        shop.works_alone(cluster, &shop.serve(cluster)?)
     })
 }

@@ -119,6 +119,28 @@ fn no_write_reaches_the_old_database_of_a_host_without_a_vote_before_release() -
     on_engines(&[EngineKind::Suite("trixie"), EngineKind::Debian], |cluster| take_over_after_a_power_cut(cluster, 1))
 }
 
+/// Without the choice, the older node would serve.
+#[test]
+fn a_choice_during_a_cut_outlasts_the_merge_of_a_new_project_before_release() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        cluster.drop_between(&[(0, 1), (1, 0)])?;
+        let ledgers = [Ledger::new(cluster, 0)?, Ledger::new(cluster, 1)?];
+        for host in BOTH {
+            ledgers[host].compose(cluster, "up -d")?;
+            ledgers[host].serves(&[host], LATER)?;
+        }
+        cluster.cli(1).run(&format!("choose {}", Ledger::DB))?;
+
+        cluster.drop_between(&[])?;
+        warns(cluster, 0, &[&format!("{} on h1 waits", Ledger::DB)])?;
+        let size = ledgers[0].size()?;
+
+        ledgers[1].compose(cluster, "restart")?;
+        ledgers[1].serves(&BOTH, LATER)?;
+        ledgers[0].is_untouched_since(size)
+    })
+}
+
 /// The test of a hung daemon ends only seconds after the death of its host.
 #[test]
 fn a_database_takes_over_just_after_the_death_of_a_host_whose_daemon_has_hung() -> Result<()> {

@@ -6,6 +6,7 @@ use std::path::PathBuf;
 
 use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
 use pontoon_rules::diagnosis::events::of_reconnection;
+use pontoon_rules::diagnosis::warnings::Warning;
 use pontoon_rules::engine::Unconnected;
 use pontoon_rules::engine::networks::must_move;
 use pontoon_store::model::id::NetworkId;
@@ -71,7 +72,7 @@ async fn destination(
 async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, containers: &[SeenContainer]) {
     let Some(name) = sync.member.view().networks.get(&network).map(|found| found.name.clone()) else { return };
 
-    let moved: Result<Vec<String>, MoveError> = async {
+    let moved: Result<Vec<Warning>, MoveError> = async {
         let mut reconnection = Reconnection::open(engine, &name, file(sync, network));
         reconnection.detach(containers).await?;
         reconnection.attach().await
@@ -89,7 +90,7 @@ async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, contain
     }
 
     for warning in moved.unwrap_or_else(|error| vec![loss(&name, &error.to_string())]) {
-        sync.member.warnings.add_past(warning);
+        sync.member.warnings.add_for_an_hour(warning);
     }
 }
 
