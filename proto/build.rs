@@ -23,6 +23,8 @@ const ENUM_FIELDS: &[(&str, &str)] = &[
     ("pontoon.v1.SetVotingRequest.voting", "Voting"),
     ("pontoon.v1.Endpoint.state", "EndpointState"),
     ("pontoon.v1.Endpoint.owner", "EndpointOwner"),
+    ("pontoon.v1.Endpoint.runtime", "Runtime"),
+    ("pontoon.v1.ContainerInterface.runtime", "Runtime"),
     ("pontoon.v1.Service.health", "Health"),
     ("pontoon.v1.Lease.state", "LeaseState"),
     ("pontoon.v1.TaskStatus.state", "TaskState"),

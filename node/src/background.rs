@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures::FutureExt;
+use futures::future::join_all;
 use pontoon_rules::containers::facts::ContainerFacts;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
@@ -20,6 +21,7 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::watch;
 use pontoon_store::tasks::Task;
 use tokio::task::JoinHandle;
+use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
@@ -42,11 +44,13 @@ use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
 use crate::services::workloads::WorkloadWriter;
-use crate::{diagnosis, discovery, dns, docker, services};
+use crate::{cni, diagnosis, discovery, dns, docker, podman, runtime, services};
 
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval of the searches for podman and CNI, on a host without them.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Source of the state for the reconcile loop.
 struct Source {
@@ -240,6 +244,8 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
         spawn_loop(member, tasks.task("announcer"), announcer::run(member.clone(), daemon.config.names())),
     ];
 
+    spawned.push(spawn(run_for_runtimes(daemon.clone(), member.clone())));
+
     let Some(docker) = &daemon.config.docker else { return spawned };
     let sync = docker::EngineSync {
         daemon: daemon.clone(),
@@ -251,15 +257,57 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
         resolver: daemon.names.clone(),
         task: tasks.task("docker"),
     };
-    spawned.extend([
+    spawned.push(spawn(docker::run(sync)));
+    spawned.extend(spawn_for_engines(daemon, member));
+    spawned
+}
+
+/// Runs the tasks for podman and CNI, from the moment at which the host has one of them.
+async fn run_for_runtimes(daemon: Arc<Daemon>, member: Arc<Member>) {
+    if member.unless_stopped(wait_for_runtime(&member)).await.is_none() {
+        return;
+    }
+
+    let follower = member.clone();
+    let mut spawned = vec![
+        spawn(dns::caught::run(member.clone(), daemon.names.clone(), daemon.tasks.task("port-53"))),
+        spawn(podman::run(daemon.clone(), member.clone())),
+        spawn_loop(&member, daemon.tasks.task("records"), async move {
+            follower.unless_stopped(runtime::details::follow(&follower)).await;
+        }),
+    ];
+    if daemon.config.docker.is_none() {
+        spawned.extend(spawn_for_engines(&daemon, &member));
+    }
+    join_all(spawned).await;
+}
+
+/// Waits until the host has podman or CNI, or until a plugin has called.
+async fn wait_for_runtime(member: &Member) {
+    let has_rows = || member.table().current().runtime_rows().next().is_some() || dns::caught::is_wanted(member);
+
+    while !has_rows() && !podman::is_set_up() && !cni::is_set_up() {
+        if timeout(SEARCH_INTERVAL, member.containers.has_runtime.wait()).await.is_ok() {
+            break;
+        }
+    }
+    member.containers.note_runtime();
+}
+
+/// Starts the tasks that the containers of any engine need.
+fn spawn_for_engines(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinHandle<()>> {
+    let tasks = &daemon.tasks;
+    let engine = daemon.engine.clone();
+    let asker = member.clone();
+
+    vec![
+        spawn(async move { asker.unless_stopped(engine.quorum.run(&asker)).await.unwrap_or_default() }),
         spawn(dns::run(member.clone(), daemon.names.clone(), tasks.task("names"))),
         spawn_periodic(member, tasks.task("labels"), WorkloadWriter::new(member.clone())),
-        spawn(docker::run(sync)),
         spawn(single::run(member.clone(), daemon.slot.clone(), tasks.task("single"))),
         spawn_loop(member, tasks.task("catch-up"), discovery::views::catch_up(member.clone(), RECOVERY_TIMEOUT)),
         spawn_periodic(member, tasks.task("discovery"), ListingWriter::new(daemon, member.clone())),
-    ]);
-    spawned
+    ]
 }
 
 /// Waits until the replica is new enough for the first pass, or until the timeouts. Then reads the facts for the pass.

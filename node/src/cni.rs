@@ -19,6 +19,7 @@ use tonic::Status;
 use tracing::warn;
 
 use self::containerd::{Container, Namespace};
+use crate::error::{DaemonError, ErrorKind};
 use crate::runtime::Described;
 
 /// Usual folders of CNI's plugins. packaging/cni-links.sh has the same list.
@@ -76,26 +77,23 @@ impl NetworkFile {
 }
 
 /// Returns the names and labels from containerd's record, or the default for the container of another engine.
-pub(crate) async fn describe(id: &str) -> Described {
+pub(crate) async fn describe(id: &str) -> Result<Described, DaemonError> {
     // Nomad's jobs must not depend on a containerd beside them.
     if is_uuid(id) {
-        return Described::default();
+        return Ok(Described::default());
     }
 
-    let (namespace, container) = match limited(Namespace::find(id)).await {
-        Ok(Some(found)) => found,
-        Ok(None) => return Described::default(),
-        Err(status) => {
-            warn!(id, error = status.message(), "a container starts without the name and the labels from containerd");
-            let record = ContainerRecord { is_partial: true, ..ContainerRecord::default() };
-            return Described { record, ..Described::default() };
-        }
-    };
+    // No later call would bring the labels, and a database would then ignore `pontoon.single`.
+    let found = limited(Namespace::find(id)).await.map_err(|status| {
+        let message = format!("cannot read the labels of container {id:?}: {}", status.message());
+        DaemonError::new(ErrorKind::Busy, message, "see ctr containers ls, and start the container again")
+    })?;
+    let Some((namespace, container)) = found else { return Ok(Described::default()) };
 
     let inherited = limited(namespace.inherited_labels(&container)).await.inspect_err(|status| {
         warn!(id, error = status.message(), "Pontoon's labels of a container do not count: its image is unknown");
     });
-    described(container, inherited.ok().as_ref())
+    Ok(described(container, inherited.ok().as_ref()))
 }
 
 fn is_uuid(id: &str) -> bool {

@@ -20,6 +20,7 @@
 pub mod api;
 mod background;
 mod backoff;
+mod cni;
 mod compat;
 pub mod config;
 pub mod daemon;
@@ -37,9 +38,12 @@ pub mod lifecycle;
 pub mod log;
 pub mod member;
 mod periodic;
+mod podman;
 pub mod reconcile;
+mod runtime;
 pub mod serve;
 mod services;
+mod start;
 mod systemd;
 
 use std::path::Path;

@@ -31,6 +31,7 @@ use pontoon_proto::v1::name_service_server::NameServiceServer;
 use pontoon_proto::v1::network_service_server::NetworkServiceServer;
 use pontoon_proto::v1::node_service_server::NodeServiceServer;
 use pontoon_proto::v1::policy_service_server::PolicyServiceServer;
+use pontoon_proto::v1::runtime_service_server::RuntimeServiceServer;
 use pontoon_proto::v1::single_service_server::SingleServiceServer;
 use pontoon_proto::v1::takeover_service_server::TakeoverServiceServer;
 use pontoon_proto::v1::token_service_server::TokenServiceServer;
@@ -63,6 +64,7 @@ use crate::api::node::Nodes;
 use crate::api::policy::Policies;
 use crate::api::post;
 use crate::api::responder;
+use crate::api::runtime::Runtimes;
 use crate::api::service::Services;
 use crate::api::single::Choices;
 use crate::api::takeover::Takeovers;
@@ -452,6 +454,7 @@ pub async fn serve_admin(
         .add_service(
             ConnectionServiceServer::new(Connections(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
         )
+        .add_service(RuntimeServiceServer::new(Runtimes(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(TakeoverServiceServer::new(Takeovers(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WhyServiceServer::new(Explanations(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))

@@ -37,6 +37,7 @@ short_names! {
     Role "ROLE_",
     EndpointState "ENDPOINT_STATE_",
     EndpointOwner "ENDPOINT_OWNER_",
+    Runtime "RUNTIME_",
     LeaseState "LEASE_STATE_",
     BackendState "BACKEND_STATE_",
     PolicyMode "POLICY_MODE_",

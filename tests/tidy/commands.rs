@@ -4,7 +4,8 @@ use crate::files::{Tree, strings};
 use crate::{expect_found, expect_none};
 
 /// Folders with the code of the product.
-const PRODUCT: [&str; 6] = ["cli/src/", "node/src/", "node/rules/src/", "proto/src/", "store/src/", "store/model/src/"];
+const PRODUCT: [&str; 7] =
+    ["cli/src/", "cli/plugins/src/", "node/src/", "node/rules/src/", "proto/src/", "store/src/", "store/model/src/"];
 
 /// Starts of commands, separated by commas. `ip` alone would also match the rules of nftables.
 const COMMANDS: &str = "pontoon,docker,nft,iptables,ip6tables,iptables-legacy,iptables-nft,ufw,firewall-cmd,ip link,\

@@ -7,13 +7,14 @@ use crate::files::Tree;
 use crate::{expect_found, expect_none};
 
 /// Allowed dependencies between the crates of the workspace. `tests` may use all crates.
-const MAY_USE: [(&str, &[&str]); 6] = [
+const MAY_USE: [(&str, &[&str]); 7] = [
     ("proto/Cargo.toml", &[]),
     ("store/model/Cargo.toml", &["pontoon-proto"]),
     ("store/Cargo.toml", &["pontoon-proto", "pontoon-model"]),
     ("node/rules/Cargo.toml", &["pontoon-proto", "pontoon-model"]),
     ("node/Cargo.toml", &["pontoon-proto", "pontoon-store", "pontoon-rules"]),
-    ("cli/Cargo.toml", &["pontoon-proto"]),
+    ("cli/Cargo.toml", &["pontoon-proto", "pontoon-plugins"]),
+    ("cli/plugins/Cargo.toml", &["pontoon-proto"]),
 ];
 
 /// Kinds of dependencies. Programs use the first two kinds, and only tests use the last kind.

@@ -4,6 +4,7 @@
 //! - [`inventory`]: the same in more detail, for discovery
 //! - [`table`]: containers and addresses that this node owns
 //! - [`details`]: details of this host's containers that the table lacks
+//! - [`runtime`]: the records of the containers of podman and CNI
 //! - [`labels`], [`compose`]: Pontoon's labels, and the labels that Docker Compose sets
 //! - `engine_ports`: ports of `docker run -p`
 //! - [`facts`]: facts that this node knows without the cluster
@@ -19,12 +20,15 @@ pub mod candidates;
 pub mod compose;
 pub mod declarations;
 pub mod details;
-pub(crate) mod engine_ports;
+#[doc(hidden)]
+pub mod engine_ports;
 pub mod facts;
 pub mod former;
 pub mod ineffective;
 pub mod inventory;
 pub mod labels;
+#[doc(hidden)]
+pub mod runtime;
 pub mod seen;
 pub mod single;
 pub mod table;

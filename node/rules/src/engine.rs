@@ -10,7 +10,6 @@ use pontoon_model::command::{AS_WRITTEN, Command, HEALTH};
 use pontoon_model::container::HealthAndPorts;
 use pontoon_model::id::{ClusterId, EndpointId, Epoch, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EngineContainer, EngineNetwork, EngineSpec, Labels, Network, Subnet};
-use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
@@ -23,6 +22,8 @@ mod health;
 mod leaving;
 #[doc(hidden)]
 pub mod networks;
+#[doc(hidden)]
+pub mod podman;
 mod recreation;
 mod removal;
 mod requests;
@@ -434,7 +435,7 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
         }
     }
 
-    for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up()) {
+    for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up() && endpoint.is_of_docker()) {
         let Some(engine_id) = &endpoint.engine_id else { continue };
 
         match by_engine_id.get(engine_id.as_str()) {
@@ -455,10 +456,10 @@ fn plan_placement(plan: &mut EnginePlan, state: &State, endpoint: &Endpoint, att
 
     let name = match name_conflict(state, endpoint, &container.name) {
         None => container.name.clone(),
-        Some(network) => {
+        Some((owner, network)) => {
             let short_id = Endpoint::short_id(&attachment.endpoint);
             plan.problems.push(format!(
-                "container {} of the engine has the same name as a container of pontoon attach on network \
+                "container {} of the engine has the same name as a container of {owner} on network \
                  {network} of this host, and is listed as {short_id}: rename one of the two containers",
                 container.name,
             ));
@@ -498,9 +499,9 @@ pub fn is_name(name: &str) -> bool {
     name.len() <= MAX_NAME_BYTES && name.chars().all(is_plain) && name.starts_with(|c: char| c.is_ascii_alphanumeric())
 }
 
-/// Returns the name of the endpoint's network if a container of `pontoon attach` on this network and node already has
-/// the name `name`.
-fn name_conflict<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<&'a str> {
+/// Returns the owner of the running container that has the name `name` beside an endpoint, unless the owner is Docker.
+/// Also returns the name of the network.
+fn name_conflict<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Option<(&'static str, &'a str)> {
     // Nearly every endpoint has its container's name already, and so needs no lookup.
     if endpoint.name == name {
         return None;
@@ -508,7 +509,7 @@ fn name_conflict<'a>(state: &'a State, endpoint: &Endpoint, name: &str) -> Optio
 
     let other = state.endpoint_named(endpoint.network, endpoint.node, name)?;
     let network = state.networks.get(&endpoint.network)?;
-    (other.owner() != Owner::Engine).then_some(network.name.as_str())
+    (!other.is_of_docker() && other.is_up()).then_some((other.owner_name(), network.name.as_str()))
 }
 
 /// Returns a subnet for `docker_gwbridge`, through which Docker's containers on overlay networks connect to the

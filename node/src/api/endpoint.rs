@@ -7,7 +7,7 @@ use std::sync::Arc;
 use pontoon_proto::v1::endpoint_service_server::EndpointService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_store::model::id::{Mac, NetworkId};
+use pontoon_store::model::id::{EndpointId, Mac, NetworkId};
 use pontoon_store::model::rejection::Reason;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -16,10 +16,10 @@ use super::access::origin;
 use super::repeat;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
-use crate::kernel;
 use crate::member::WRITE_DEADLINE;
 use crate::member::endpoints::attach;
 use crate::member::endpoints::attach::{Attachment, Selection};
+use crate::{dns, kernel};
 
 /// Endpoint service of the admin API.
 #[derive(Debug)]
@@ -48,6 +48,7 @@ impl EndpointService for Endpoints {
         if let Some(endpoint) = answer.endpoint.as_ref().and_then(|view| view.endpoint.as_ref())
             && let Some(member) = self.0.try_member()
         {
+            dns::caught::serve_attached(&member, &self.0.names, EndpointId(endpoint.id)).await;
             answer.warnings = super::encryption::attach_warnings(&member.replica(), NetworkId(endpoint.network));
         }
         Ok(Response::new(answer))
@@ -66,7 +67,7 @@ impl EndpointService for Endpoints {
 
 /// Refuses the namespace of the daemon's bridges, where the reconcile loop removes every foreign address. Links, mounts
 /// and processes give a namespace many paths, so this function compares the keys.
-fn refuse_overlay(names: &KernelNames, netns: &str) -> Result<(), DaemonError> {
+pub(super) fn refuse_overlay(names: &KernelNames, netns: &str) -> Result<(), DaemonError> {
     let overlay = kernel::in_overlay(names, || Ok(kernel::sandbox("/proc/thread-self/ns/net"))).flatten();
 
     match (overlay, kernel::sandbox(netns)) {
@@ -97,13 +98,13 @@ fn parse_attach(request: v1::AttachRequest) -> Result<Attachment, DaemonError> {
     })
 }
 
-fn parse_addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
+pub(super) fn parse_addresses(texts: &[String]) -> Result<Vec<IpAddr>, DaemonError> {
     let hint = "use an address such as 10.0.0.2";
     let invalid = |text| DaemonError::new(Reason::InvalidAddress, format!("{text:?} is not an address"), hint);
     texts.iter().map(|text| value::address(text).ok_or_else(|| invalid(text))).collect()
 }
 
-fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
+pub(super) fn parse_mac(text: &str) -> Result<Mac, DaemonError> {
     let hint = "omit --mac to get a generated address";
     value::trimmed(text)
         .parse::<Mac>()

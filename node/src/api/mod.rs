@@ -2,7 +2,7 @@
 //!
 //! Imports run one way. A module imports only from the lines below its own line:
 //!
-//! 1. `cluster`, `doctor`, `health`, `network`, `node`
+//! 1. `cluster`, `doctor`, `health`, `network`, `node`, `runtime`
 //! 2. `post`, `responder`, `status`
 //! 3. `why`
 //! 4. `address`
@@ -33,6 +33,7 @@ pub(crate) mod policy;
 pub(crate) mod post;
 mod repeat;
 pub(crate) mod responder;
+pub(crate) mod runtime;
 pub(crate) mod service;
 pub(crate) mod single;
 pub mod status;

@@ -180,7 +180,8 @@ fn most_urgent(daemon: &Daemon, member: &Member, state: &State, verdict: Finding
     if let Some(refusal) = member.table().network_rows().refusals(state).next() {
         return Finding::failure(Check::Status, refusal.message.clone(), refusal.hint.clone());
     }
-    if let Some(lost) = member.warnings.first(Code::ContainerUnconnected) {
+    let unconnected = [Code::ContainerUnconnected, Code::PodmanUnconnected];
+    if let Some(lost) = unconnected.into_iter().find_map(|code| member.warnings.first(code)) {
         return Finding::failure(Check::Status, lost.evidence, lost.cure);
     }
 

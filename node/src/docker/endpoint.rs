@@ -1,30 +1,26 @@
 //! The driver's calls for endpoints.
 
 use std::net::IpAddr;
-use std::time::Duration;
 
 use pontoon_rules::containers::table::Start;
 use pontoon_rules::engine::{Chosen, chosen};
 use pontoon_rules::features::multicast;
-use pontoon_rules::features::policy::needs_rules;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::rejection::{Reason, Rejection};
 use serde_json::{Value, json};
-use tokio::time::timeout;
 use tracing::warn;
 
 use super::driver::parse_address;
 use super::identity::Joining;
 use super::network::network_of_engine;
-use super::start::Starting;
 use super::wire::{self, Interface, InterfaceName};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
-use crate::member::containers::{introduction, single};
 use crate::member::endpoints::attach;
+use crate::start::Starting;
 
 /// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
@@ -32,9 +28,6 @@ const IFNAME: &str = "com.docker.network.endpoint.ifname";
 const SYSCTLS: &str = "com.docker.network.endpoint.sysctls";
 /// Type of a route without a next hop, in the answer to `Join`.
 const ROUTE_WITHOUT_NEXT_HOP: u8 = 1;
-/// Maximum time for which a start without rules waits for its report. A working log needs a few milliseconds, and a
-/// leader that has just failed must not hold the start.
-const HEAD_START: Duration = Duration::from_millis(50);
 
 /// Creates an endpoint with the addresses that the engine requested before. After an error, the engine forgets the
 /// endpoint. If the cluster still creates the endpoint later, pontoond removes the endpoint.
@@ -135,8 +128,7 @@ pub(super) async fn join(
 
     if member.table().exists() {
         Joining { daemon, member: &member, endpoint: &endpoint, request: &request, caller }.identify().await;
-        single::decide_before_start(&member, &daemon.slot, &endpoint).await?;
-        spread(daemon, &member, &endpoint).await;
+        Starting { daemon, member: &member, network: endpoint.network }.announce(&endpoint).await?;
     }
 
     let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
@@ -147,16 +139,6 @@ pub(super) async fn join(
     let internal = member.view().networks.get(&endpoint.network).is_some_and(|network| network.internal);
     let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
     Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
-}
-
-/// Gives the other hosts time to learn of a container before its first packet (docs/decisions/ownership.md).
-async fn spread(daemon: &Daemon, member: &Member, endpoint: &Endpoint) {
-    if member.view().networks.get(&endpoint.network).is_some_and(needs_rules) {
-        introduction::introduce(member, &daemon.slot, endpoint).await;
-        member.table().wait_reported(endpoint).await;
-    } else {
-        let _ = timeout(HEAD_START, member.table().wait_reported(endpoint)).await;
-    }
 }
 
 /// Waits until the interface of an endpoint exists. Runs a pass, unless the pass of [`create_endpoint`] has created the

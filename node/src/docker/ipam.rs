@@ -22,7 +22,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
-use super::start::Starting;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
 use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, UNANSWERED, foreign};
 use crate::daemon::Daemon;
@@ -32,6 +31,7 @@ use crate::kernel::route_watch::RouteWatch;
 use crate::member::Member;
 use crate::member::containers::removal;
 use crate::member::monitors::report;
+use crate::start::Starting;
 
 /// Option with the purpose of a requested address.
 const ADDRESS_TYPE: &str = "RequestAddressType";

@@ -7,6 +7,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_rules::cluster::rejoin::successor;
 use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer};
 use pontoon_rules::containers::table::Start;
+use pontoon_rules::diagnosis::warnings::Warning;
 use pontoon_store::model::command::PlaceEndpoint;
 use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::object::{Endpoint, EngineNetwork, Placement};
@@ -15,10 +16,10 @@ use tokio::time::timeout;
 
 use super::engine::Engine;
 use super::reconnection::{MoveError, Reconnection, loss};
-use super::start::Starting;
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
+use crate::start::Starting;
 
 /// Maximum time until this node has its table, or the engine a new copy of a network.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -59,7 +60,7 @@ pub(crate) async fn restore(daemon: &Daemon, member: &Member, old: &State, me: N
         let after = match after {
             Ok(after) => after,
             Err(why) => {
-                warnings.push(loss(&before.name, why));
+                warnings.push(loss(&before.name, why).text());
                 continue;
             }
         };
@@ -77,7 +78,7 @@ pub(crate) async fn restore(daemon: &Daemon, member: &Member, old: &State, me: N
             Err(error) => Err(error.into()),
         };
         if let Err(error) = moved {
-            warnings.push(loss(network_move.name, &error.to_string()));
+            warnings.push(loss(network_move.name, &error.to_string()).text());
         }
         warnings.extend(network_move.warnings);
     }
@@ -150,7 +151,7 @@ impl NetworkMove<'_> {
         let has_copy = || member.view().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
-        self.warnings.extend(reconnection.attach().await?);
+        self.warnings.extend(reconnection.attach().await?.iter().map(Warning::text));
         self.new.daemon.engine.unannounced.notify_one();
         Ok(())
     }

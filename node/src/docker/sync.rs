@@ -23,11 +23,13 @@ use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
+use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::time::Timestamp;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 use tracing::{info, warn};
 
+use super::checks::is_missing;
 use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::ipam::facts_now;
@@ -91,14 +93,14 @@ pub(crate) async fn run(sync: EngineSync) {
             sync.member.table().record_network(NetworkEvent::CopyAnswered(None)).await;
             sync.member.warnings.set(Code::ContainerUnconnected, []);
             sync.member.reconciler.mark(Mark::Host);
-            sync.task.end(Err(error));
+            let needs_no_docker = member.containers.has_runtime.initialized() && is_missing(&sync.socket);
+            sync.task.end(if needs_no_docker { Ok(()) } else { Err(error) });
 
             let _ = timeout(RETRY_DELAY, unattended.follow(&sync)).await;
         }
     };
 
-    let work = async { tokio::join!(forever, sync.facts.quorum.run(&member)) };
-    member.unless_stopped::<((), ())>(work).await;
+    member.unless_stopped::<()>(forever).await;
 }
 
 /// Returns whether this node only votes. Waits until the local state contains the node.
@@ -317,6 +319,8 @@ impl Passes<'_> {
             let scan = self.scans.borrow().clone();
             match execute(self.sync, self.engine, &scan, &step).await {
                 Ok(()) => self.failed_steps.succeeded(&step),
+                // The network has ended since the plan.
+                Err(SyncError::Cluster(error)) if error.is(Reason::NetworkNotFound) && !step.changes_networks() => {}
                 Err(error) => {
                     warn!(%step, %error, "failed");
                     problems.push(format!("cannot {step}: {error}"));

@@ -6,6 +6,7 @@
 //! - `plain`: starts and stops as writes of the log, until then
 //! - `attached`: the rows of `pontoon attach`, whose changes wait for the log
 //! - `networks`: the rows of the engine's networks
+//! - `records`: the labels of the containers of podman and CNI
 //! - `past`: the addresses on removed networks
 //! - `view`: the replica with the rows that the log lacks
 //! - `reporter`: carries the table's changes into the log
@@ -27,6 +28,7 @@ pub(crate) mod ipv6;
 mod networks;
 mod past;
 mod plain;
+pub(crate) mod records;
 pub(crate) mod removal;
 pub(crate) mod reporter;
 mod roles;
@@ -42,7 +44,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, Table};
+use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, RuntimeStart, Table};
 use pontoon_rules::engine::networks::NetworkTable;
 use pontoon_store::Store;
 use pontoon_store::model::command::Command;
@@ -54,13 +56,14 @@ use pontoon_store::model::object::{Endpoint, EngineNetwork, NodeState};
 use pontoon_store::model::rejection::{Reason, Rejection};
 use pontoon_store::model::workload::Workload;
 use pontoon_store::rt::{wall_clock, watch};
-use tokio::sync::{OnceCell, RwLock, RwLockReadGuard};
+use tokio::sync::{OnceCell, RwLock, RwLockReadGuard, SetOnce};
 use tokio::time::{Instant, sleep, timeout};
 use tracing::warn;
 
 use self::file::TableFile;
 use self::past::PastFile;
 use self::plain::PlainWrites;
+use self::records::RecordFiles;
 use self::roles::RoleFile;
 use self::throttle::Throttle;
 use self::view::ViewCache;
@@ -80,6 +83,9 @@ pub(crate) struct Containers {
     /// Locked for writing during the creation of the table, which must not miss a plain write.
     creation: RwLock<()>,
     past: PastFile,
+    pub(crate) records: RecordFiles,
+    /// Set once this host is known to have podman or CNI.
+    pub(crate) has_runtime: SetOnce<()>,
     tables: Mutex<Tables>,
     /// The rows of the engine's networks. Without a table, they are only in memory.
     networks: Mutex<Arc<NetworkTable>>,
@@ -122,6 +128,8 @@ impl Containers {
             file: Arc::new(tokio::sync::Mutex::new(file)),
             creation: RwLock::default(),
             past: PastFile::open(folder),
+            records: RecordFiles::open(folder),
+            has_runtime: SetOnce::new(),
             tables: Mutex::new(Tables { local, reuses, ..Tables::default() }),
             cache: Mutex::default(),
             roles,
@@ -150,6 +158,13 @@ impl Containers {
             if applied.changed().await.is_err() {
                 return;
             }
+        }
+    }
+
+    /// Records that this host has podman or CNI. The host then asks for a block on each network.
+    pub(crate) fn note_runtime(&self) {
+        if self.has_runtime.set(()).is_ok() {
+            self.changes.send_modify(|_| {});
         }
     }
 
@@ -263,6 +278,11 @@ impl<'a> HostTable<'a> {
         Ok(())
     }
 
+    /// Records the start of a container of podman or CNI.
+    pub(crate) async fn record_start(self, network: NetworkId, new: RuntimeStart) -> Result<Answer, DaemonError> {
+        Ok(self.change(|table, context| table.start_in_runtime(context, network, new)).await??)
+    }
+
     /// Keeps the addresses that containers with these names had on a removed network, if this node has them again.
     pub(crate) async fn restore_past(self, network: NetworkId, names: Vec<&str>) -> Result<(), DaemonError> {
         let past = self.member.containers.past.of(names);
@@ -275,14 +295,14 @@ impl<'a> HostTable<'a> {
 
     /// Records the engine's copy of a network. The copy of a network without its final name is known to the log only.
     pub(crate) async fn record_copy(self, copy: EngineNetwork) -> Result<(), DaemonError> {
-        let is_named = self.member.view().networks.get(&copy.network).is_some_and(|network| !network.provisional);
+        let is_provisional = self.member.view().networks.get(&copy.network).map(|network| network.provisional);
 
-        if is_named {
-            self.record(copy.network, Event::Copied(copy, BTreeSet::new())).await?;
-        } else {
-            self.member.propose(Command::ReportEngineNetwork(copy), None).await?;
+        match is_provisional {
+            Some(true) => self.member.propose(Command::ReportEngineNetwork(copy), None).await.map(drop),
+            None if copy.is_removed() => Ok(()),
+            // The table refuses the copy of a removed network at once. The log would need a majority for that.
+            _ => self.record(copy.network, Event::Copied(copy, BTreeSet::new())).await.map(drop),
         }
-        Ok(())
     }
 
     /// Adds a network that the engine has created without a majority.

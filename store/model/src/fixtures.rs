@@ -149,6 +149,8 @@ pub fn endpoint(id: u64, network: NetworkId, node: NodeId, mac: Mac, addresses: 
         ports: Vec::new(),
         service: HealthAndPorts::default(),
         former_addresses: Vec::new(),
+        runtime: None,
+        egress_host: None,
         stored_owner: None,
     }
 }

@@ -116,3 +116,6 @@ pub const OWNERS: u32 = 19;
 
 /// Lowest feature level at which a host creates networks, services and host links without a majority.
 pub const DECLARATIONS: u32 = 19;
+
+/// Lowest feature level with the containers of podman and CNI.
+pub const RUNTIMES: u32 = 19;

@@ -14,7 +14,7 @@ use super::encryption::{Encryption, Rotations, Tunnel};
 use super::hash::TokenHash;
 use super::id::{ClusterId, EndpointId, Epoch, Mac, NetworkId, NodeId, RaftId, TokenId, Vni};
 use super::level::OBSERVERS;
-use super::owner::Owner;
+use super::owner::{Owner, Runtime};
 use super::switch::Switch;
 use super::time::Timestamp;
 pub use crate::compat::{Route, Written};
@@ -423,6 +423,11 @@ pub struct Endpoint {
     /// Addresses of earlier runs, and of earlier containers with this name on the node; the most needed first. They are
     /// unused addresses of the node's block, and lead to the container while it runs.
     pub former_addresses: Vec<IpAddr>,
+    /// Engine of the container, unless the engine is Docker.
+    pub runtime: Option<Runtime>,
+    /// Host number of a runtime's container on the gateway bridge. All endpoints of a sandbox have the same number, except
+    /// those on internal networks, which have none. The node's table chooses the number.
+    pub egress_host: Option<u32>,
 }
 
 impl Endpoint {

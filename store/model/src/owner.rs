@@ -11,10 +11,28 @@ const HOST_KEY: &str = "host";
 pub enum Owner {
     /// `pontoon attach`.
     Attach,
-    /// The container engine of the endpoint's node.
+    /// A container engine of the endpoint's node: Docker, or a [`Runtime`].
     Engine,
     /// The daemon, for a [`crate::host_link::HostLink`].
     Host,
+}
+
+/// An engine that calls `pontoon` as a plugin. Unlike Docker, such an engine leaves the interfaces, the way out and the
+/// ports of `-p` to the daemon.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum Runtime {
+    /// Podman, through netavark.
+    Podman,
+    /// An engine that uses CNI, such as containerd or Nomad.
+    Cni,
+}
+
+impl Runtime {
+    /// Returns whether the engine tells a stop from a removal. Otherwise, a row ends with the stop.
+    pub fn has_stopped_containers(self) -> bool {
+        self == Self::Podman
+    }
 }
 
 impl Owner {
@@ -59,6 +77,30 @@ impl Endpoint {
     /// Returns the owner.
     pub fn owner(&self) -> Owner {
         self.stored_owner.unwrap_or_else(|| Owner::implied_by(self.engine_id.as_ref(), self.sandbox()))
+    }
+
+    /// Returns whether the endpoint belongs to a container of Docker.
+    pub fn is_of_docker(&self) -> bool {
+        self.owner() == Owner::Engine && self.runtime.is_none()
+    }
+
+    /// Returns the name of the program that has asked for the endpoint, for a message.
+    pub fn owner_name(&self) -> &'static str {
+        match (self.owner(), self.runtime) {
+            (Owner::Attach, _) => "pontoon attach",
+            (Owner::Host, _) => "pontoond",
+            (Owner::Engine, None) => "Docker",
+            (Owner::Engine, Some(Runtime::Podman)) => "podman",
+            (Owner::Engine, Some(Runtime::Cni)) => "CNI",
+        }
+    }
+
+    /// Returns the program that has Docker's commands for the endpoint's container, if there is one.
+    pub fn engine_program(&self) -> Option<&'static str> {
+        match self.runtime {
+            Some(Runtime::Podman) => Some("podman"),
+            _ => self.is_of_docker().then_some("docker"),
+        }
     }
 
     /// Returns whether the endpoint belongs into its node's table. A new table takes all endpoints of the engine, but

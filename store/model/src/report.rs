@@ -17,7 +17,7 @@ use crate::command::{Action, Outcome, highest};
 use crate::declaration::Declaration;
 use crate::discovery::Listing;
 use crate::id::{EndpointId, Epoch, NetworkId, NodeId};
-use crate::level::{BLOCKS, DECLARATIONS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, OWNERS, TAKEOVERS};
+use crate::level::{BLOCKS, DECLARATIONS, FORMER_ADDRESSES, HOST_LISTINGS, IPV6_SWITCHES, OWNERS, RUNTIMES, TAKEOVERS};
 use crate::object::{Endpoint, EngineNetwork, Lease, LeaseState};
 use crate::owner::Owner;
 use crate::rejection::Rejection;
@@ -49,7 +49,9 @@ impl Row {
 
     /// Returns the lowest feature level at which every member stores the whole row.
     fn feature_level(&self) -> u32 {
-        if self.endpoint.stored_owner.is_some() {
+        if self.endpoint.runtime.is_some() {
+            RUNTIMES
+        } else if self.endpoint.stored_owner.is_some() {
             OWNERS
         } else if !self.endpoint.former_addresses.is_empty() {
             FORMER_ADDRESSES
@@ -107,10 +109,12 @@ pub struct ReportContainers {
     pub origin: Option<Origin>,
     /// Objects that the node has created without the log. The log takes them only without other changes.
     pub declaration: Option<Box<Declaration>>,
+    /// True if the node asks for a block, because its host has podman or CNI. These engines report no copy.
+    pub has_runtime: bool,
 }
 
 message!(ReportContainers = v1::ReportContainers, "report_containers" {
-    network, node, base, rows, removed, copy, returned, host_listing, takeovers, origin, declaration
+    network, node, base, rows, removed, copy, returned, host_listing, takeovers, origin, declaration, has_runtime
 });
 
 impl ReportContainers {
@@ -128,6 +132,7 @@ impl ReportContainers {
             takeovers: Vec::new(),
             origin: None,
             declaration: None,
+            has_runtime: false,
         }
     }
 
@@ -188,6 +193,7 @@ impl Action for ReportContainers {
             (!self.takeovers.is_empty(), TAKEOVERS),
             (self.origin.is_some(), OWNERS),
             (self.declaration.is_some(), DECLARATIONS),
+            (self.has_runtime, RUNTIMES),
         ]);
         self.rows.iter().map(Row::feature_level).fold(level, u32::max)
     }
@@ -199,7 +205,8 @@ impl Action for ReportContainers {
     fn apply(&self, change: &mut Changing<'_>) -> Result<Outcome, Rejection> {
         // With an empty first report, a node releases the subnets and the VNI of a network that was removed.
         let known = change.state.blocks.get(&(self.network, self.node));
-        if known.is_some_and(|block| block.removed.is_some()) && self.is_empty() && self.base == 0 {
+        if known.is_some_and(|block| block.removed.is_some()) && self.is_empty() && self.base == 0 && !self.has_runtime
+        {
             change.delete(ObjectKey::Block(self.network, self.node));
             return Ok(Outcome::Done);
         }
@@ -242,6 +249,7 @@ impl Action for ReportContainers {
         }
 
         // The refill is computed from the state, so the state must have the changed block first.
+        block.without_engine &= !self.has_runtime;
         change.put(block.clone());
 
         // The node takes a returned address that is still in its block for one that it has yet to return.

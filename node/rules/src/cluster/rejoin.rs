@@ -32,10 +32,10 @@ pub(crate) fn check_protection(old: &Network, new: &Network) -> Result<(), &'sta
 
 /// Returns warnings about the things that node `me` of the old state cannot take along.
 pub fn left_behind(old: &State, me: NodeId, new: &State) -> Vec<String> {
-    let attached = old.containers_of_node(me).filter(|endpoint| endpoint.owner() != Owner::Engine);
-    let mut warnings: Vec<String> = attached
-        .map(|lost| format!("container {} has lost its network: repeat its pontoon attach", lost.name))
-        .collect();
+    let attached = old.containers_of_node(me).filter(|endpoint| !endpoint.is_of_docker() && endpoint.is_up());
+    let cure = |owner| if owner == Owner::Engine { "restart it" } else { "repeat its pontoon attach" };
+    let mut warnings: Vec<String> =
+        attached.map(|lost| format!("container {} has lost its network: {}", lost.name, cure(lost.owner()))).collect();
 
     for before in old.networks.values() {
         let name = &before.name;

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use pontoon_model::object::{Endpoint, Family};
+use pontoon_model::owner::Runtime;
 
 use super::facts::RunningContainer;
 use super::seen::Links;
@@ -22,6 +23,8 @@ pub struct Details {
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ContainerDetails {
     pub(crate) name: String,
+    /// Engine of the container, unless the engine is Docker.
+    pub(crate) runtime: Option<Runtime>,
     /// True if the container runs or is paused.
     pub(crate) is_running: bool,
     /// Endpoints in the order in which a name is searched. Empty unless the container runs.
@@ -56,10 +59,14 @@ struct EngineName {
 }
 
 impl Details {
-    /// Takes an answer of the engine.
+    /// Takes an answer of Docker.
     pub fn apply(&mut self, changes: DetailChanges) {
         self.has_answered = true;
+        self.update(changes);
+    }
 
+    /// Takes the changes of any engine.
+    pub fn update(&mut self, changes: DetailChanges) {
         for (id, new) in changes {
             for name in self.containers.remove(&id).iter().flat_map(|old| old.engine_names()) {
                 self.engine_names.remove(&name);
@@ -72,7 +79,7 @@ impl Details {
         }
     }
 
-    /// Returns whether the engine has answered since the start of the daemon.
+    /// Returns whether Docker has answered since the start of the daemon.
     pub fn has_answered(&self) -> bool {
         self.has_answered
     }

@@ -1,24 +1,111 @@
 //! Ports that an engine publishes for a container with `docker run -p`.
 
-use std::net::IpAddr;
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::ops::RangeInclusive;
 
 use pontoon_model::object::Endpoint;
 use pontoon_model::port::{Port, Protocol};
+use pontoon_model::rejection::{Reason, Rejection};
+use pontoon_proto::v1::ForwardedPorts;
 
 /// Adjacent ports of a host that its engine forwards to adjacent ports of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct EnginePorts {
+pub struct EnginePorts {
     /// Address of the host, or a wildcard.
     pub(crate) address: IpAddr,
     pub(crate) protocol: Protocol,
     /// Ports of the host.
-    ports: RangeInclusive<u16>,
+    pub(crate) ports: RangeInclusive<u16>,
     /// Ports of the container.
     pub(crate) targets: RangeInclusive<u16>,
 }
 
+impl fmt::Display for EnginePorts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let text = |range: &RangeInclusive<u16>| match range.len() {
+            1 => range.start().to_string(),
+            _ => format!("{}-{}", range.start(), range.end()),
+        };
+        let protocol = if self.protocol == Protocol::Tcp { "tcp" } else { "udp" };
+
+        match self.address {
+            IpAddr::V4(address) => write!(f, "{address}")?,
+            IpAddr::V6(address) => write!(f, "[{address}]")?,
+        }
+        write!(f, ":{}->{}/{protocol}", text(&self.ports), text(&self.targets))
+    }
+}
+
 impl EnginePorts {
+    /// Returns the ports that a plugin requests, with adjacent ports as one range.
+    ///
+    /// # Errors
+    ///
+    /// A request is invalid, or a port has two targets.
+    pub fn requested(requests: &[ForwardedPorts]) -> Result<Vec<Self>, Rejection> {
+        let mut all = Vec::new();
+        for request in requests {
+            all.extend(Self::of_request(request).ok_or_else(|| {
+                let ForwardedPorts { address, port, target, protocol, .. } = request;
+                let message = format!("cannot forward the port {:?}", format!("{address}:{port}:{target}/{protocol}"));
+                Rejection::new(Reason::InvalidPort, message, "use TCP or UDP, an IP address, and ports from 1 to 65535")
+            })?);
+        }
+        all.sort_by_key(|own| (own.address, own.protocol, *own.ports.start()));
+        all.dedup();
+
+        let mut merged: Vec<Self> = Vec::new();
+        for next in all {
+            match merged.last_mut().filter(|last| last.address == next.address && last.protocol == next.protocol) {
+                Some(last) if last.ports.contains(next.ports.start()) => {
+                    let message = format!("the ports {last} and {next} overlap");
+                    return Err(Rejection::new(Reason::InvalidPort, message, "give each port of the host one target"));
+                }
+                Some(last) if precedes(&last.ports, &next.ports) && precedes(&last.targets, &next.targets) => {
+                    last.ports = *last.ports.start()..=*next.ports.end();
+                    last.targets = *last.targets.start()..=*next.targets.end();
+                }
+                _ => merged.push(next),
+            }
+        }
+        Ok(merged)
+    }
+
+    /// Returns the ports of a request, once for each family.
+    fn of_request(request: &ForwardedPorts) -> Option<Vec<Self>> {
+        let range_from = |first: u32| {
+            let last = u16::try_from(first.checked_add(request.count.saturating_sub(1))?).ok()?;
+            Some(u16::try_from(first).ok().filter(|first| *first > 0)?..=last)
+        };
+        let ports = range_from(request.port)?;
+        let targets = range_from(request.target)?;
+        let protocol = parse_protocol(&request.protocol.to_ascii_lowercase())?;
+
+        let addresses: Vec<IpAddr> = match request.address.as_str() {
+            "" => vec![Ipv4Addr::UNSPECIFIED.into(), Ipv6Addr::UNSPECIFIED.into()],
+            text => vec![text.parse().ok()?],
+        };
+        let at = |address| Self { address, protocol, ports: ports.clone(), targets: targets.clone() };
+        Some(addresses.into_iter().map(at).collect())
+    }
+
+    /// Returns whether the container of an endpoint has one of the host's ports in a text of `docker ps`.
+    pub fn overlap(text: &str, endpoint: &Endpoint) -> bool {
+        let Some(own) = Self::parse(text) else { return false };
+
+        Self::of(endpoint).any(|other| {
+            own.protocol == other.protocol
+                && (own.answers_at(other.address) || other.answers_at(own.address))
+                && (own.ports.contains(other.ports.start()) || other.ports.contains(own.ports.start()))
+        })
+    }
+
+    /// Returns the ports of the container.
+    pub fn target_ports(&self) -> impl Iterator<Item = (Protocol, u16)> {
+        self.targets.clone().map(|number| (self.protocol, number))
+    }
+
     /// Returns the TCP and UDP ports of an endpoint's container.
     pub(crate) fn of(endpoint: &Endpoint) -> impl Iterator<Item = Self> {
         endpoint.ports.iter().filter_map(|text| Self::parse(text))
@@ -28,11 +115,8 @@ impl EnginePorts {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (host, container) = text.split_once("->")?;
         let (address, ports) = host.rsplit_once(':')?;
-        let (targets, protocol) = match container.split_once('/')? {
-            (targets, "tcp") => (targets, Protocol::Tcp),
-            (targets, "udp") => (targets, Protocol::Udp),
-            _ => return None,
-        };
+        let (targets, protocol) = container.split_once('/')?;
+        let protocol = parse_protocol(protocol)?;
 
         let address = address.trim_matches(['[', ']']).parse().ok()?;
         Some(Self { address, protocol, ports: range(ports)?, targets: range(targets)? })
@@ -59,6 +143,18 @@ impl EnginePorts {
     }
 }
 
+fn precedes(range: &RangeInclusive<u16>, next: &RangeInclusive<u16>) -> bool {
+    range.end().checked_add(1) == Some(*next.start())
+}
+
+fn parse_protocol(text: &str) -> Option<Protocol> {
+    match text {
+        "tcp" => Some(Protocol::Tcp),
+        "udp" => Some(Protocol::Udp),
+        _ => None,
+    }
+}
+
 /// Parses `80` or `80-89`.
 fn range(text: &str) -> Option<RangeInclusive<u16>> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
@@ -72,6 +168,33 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+
+    fn requested(ports: &[(&str, u32, u32, u32, &str)]) -> Result<Vec<String>, Reason> {
+        let request = |&(address, port, target, count, protocol): &(&str, u32, u32, u32, &str)| ForwardedPorts {
+            address: address.into(),
+            port,
+            target,
+            count,
+            protocol: protocol.into(),
+        };
+        let parsed =
+            EnginePorts::requested(&Vec::from_iter(ports.iter().map(request))).map_err(|refusal| refusal.reason)?;
+        Ok(parsed.iter().map(ToString::to_string).collect())
+    }
+
+    #[test]
+    fn adjacent_ports_of_a_plugin_become_one_range_for_each_family() {
+        let texts = requested(&[("", 81, 91, 2, "tcp"), ("", 80, 90, 0, "TCP"), ("::1", 83, 93, 1, "udp")]).unwrap();
+        assert_eq!(texts, ["0.0.0.0:80-82->90-92/tcp", "[::]:80-82->90-92/tcp", "[::1]:83->93/udp"]);
+    }
+
+    #[test]
+    fn a_port_that_cannot_work_is_refused() {
+        for port in [("", 0, 1, 1, "tcp"), ("", 65535, 1, 2, "tcp"), ("", 1, 1, 1, "sctp"), ("host", 1, 1, 1, "tcp")] {
+            assert_eq!(requested(&[port]), Err(Reason::InvalidPort), "{port:?}");
+        }
+        assert_eq!(requested(&[("", 80, 1, 1, "tcp"), ("", 80, 2, 1, "tcp")]), Err(Reason::InvalidPort));
+    }
 
     #[test]
     fn a_port_of_a_long_range_has_its_target() {

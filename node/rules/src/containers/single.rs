@@ -17,6 +17,6 @@ mod tests;
 
 pub use self::reasons::{WaitReason, warnings};
 pub use self::rival::{Rival, waits};
-pub(crate) use self::rival::{add_role, has_label, waiting_containers, waiting_for};
+pub(crate) use self::rival::{add_role, has_label, waiting_for};
 pub use self::roles::Roles;
 pub use self::round::Round;

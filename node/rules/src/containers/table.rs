@@ -14,6 +14,7 @@
 //! - `request`: the address for a starting container
 //! - `rows`: the life of a container
 //! - `attached`: the rows of `pontoon attach`
+//! - `runtime`: the start of a container of podman or CNI
 //! - `drafts`: networks, services and host links that the log lacks
 //! - `former`: addresses that go on leading to their container
 //! - `past`: addresses on removed networks
@@ -31,6 +32,7 @@ mod past;
 mod report;
 mod request;
 mod rows;
+mod runtime;
 mod stock;
 mod takeovers;
 #[cfg(test)]
@@ -58,6 +60,7 @@ pub use self::past::PastAddresses;
 use self::request::Offer;
 pub use self::request::{Request, restartable};
 pub use self::rows::{ContainerNames, Start};
+pub use self::runtime::RuntimeStart;
 pub use self::stock::Stock;
 pub use self::takeovers::DisplacedContainer;
 

@@ -95,7 +95,31 @@ fn workload_with_notes(
     used_keys: Option<&BTreeSet<String>>,
     notes: &mut BTreeSet<String>,
 ) -> Workload {
-    let RunningContainer { id, name, aliases, labels, stopping, .. } = container;
+    let RunningContainer { id, name, aliases, stopping, .. } = container;
+    let needed = reported_labels(state, container, state.workload(endpoint), used_keys, notes);
+
+    // Other hosts need to know of the stop signal only for a backend.
+    let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
+    let stopping = *stopping && state.services_of(endpoint.network).any(selects);
+
+    Workload { container_id: Some(id.clone()), ..Workload::of(endpoint, needed, stopping) }
+}
+
+/// Returns the labels for the workload of a container that has no endpoint yet.
+#[doc(hidden)]
+pub fn first_labels(state: &State, network: NetworkId, container: &RunningContainer) -> Labels {
+    reported_labels(state, container, None, used_keys(state).get(&network), &mut BTreeSet::new())
+}
+
+/// Returns the labels for the workload of a container, and adds the notes about its labels without effect.
+fn reported_labels(
+    state: &State,
+    container: &RunningContainer,
+    earlier: Option<&Workload>,
+    used_keys: Option<&BTreeSet<String>>,
+    notes: &mut BTreeSet<String>,
+) -> Labels {
+    let RunningContainer { name, labels, .. } = container;
     for key in &labels.inherited {
         notes.insert(format!(
             "label {key:?} of container {name} declares nothing, because it may come from the image; remove the label \
@@ -106,7 +130,7 @@ fn workload_with_notes(
     let mut needed = needed_labels(&labels.effective, used_keys);
     // Only daemons with a table write these labels.
     if state.has_level(BLOCKS) {
-        single::add_role(&mut needed, container, state.workload(endpoint));
+        single::add_role(&mut needed, container, earlier);
         copy_label(&labels.effective, &mut needed, DATA_LABEL);
     }
 
@@ -115,12 +139,7 @@ fn workload_with_notes(
         notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
         needed.clear();
     }
-
-    // Other hosts need to know of the stop signal only for a backend.
-    let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
-    let stopping = *stopping && state.services_of(endpoint.network).any(selects);
-
-    Workload { container_id: Some(id.clone()), ..Workload::of(endpoint, needed, stopping) }
+    needed
 }
 
 /// Returns the keys of the labels that the selectors on each network use.

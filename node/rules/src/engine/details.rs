@@ -18,8 +18,8 @@ pub fn detail_changes(details: &Details, before: &Observation, now: &Observation
     let earlier = by_id(before);
     let present = by_id(now);
 
-    let gone = details.containers().keys().filter(|id| !present.contains_key(id));
-    let mut changes: DetailChanges = gone.map(|id| (id.clone(), None)).collect();
+    let gone = details.containers().iter().filter(|(id, old)| old.runtime.is_none() && !present.contains_key(id));
+    let mut changes: DetailChanges = gone.map(|(id, _)| (id.clone(), None)).collect();
 
     let is_unchanged = |on: &SeenAttachment| before.inspected.get(&on.endpoint) == now.inspected.get(&on.endpoint);
     let has_same_networks = before.seen.networks == now.seen.networks && before.kinds == now.kinds;
@@ -65,7 +65,12 @@ fn container_details(observed: &Observation, container: &SeenContainer) -> Conta
         },
     });
 
-    ContainerDetails { name: container.name.clone(), is_running: !container.idle, endpoints: endpoints.collect() }
+    ContainerDetails {
+        name: container.name.clone(),
+        runtime: None,
+        is_running: !container.idle,
+        endpoints: endpoints.collect(),
+    }
 }
 
 /// Returns the rank of a container's network.

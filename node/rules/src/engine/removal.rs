@@ -7,7 +7,6 @@ use pontoon_model::block::RetireNetwork;
 use pontoon_model::command::Command;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network};
-use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 
@@ -62,7 +61,7 @@ pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Durati
 /// Returns whether the state has running or stopped containers of a node's engine on a network.
 pub fn has_containers_of(state: &State, node: NodeId, network: NetworkId) -> bool {
     let is_listed = state.engine_networks.get(&(network, node)).is_some_and(|copy| !copy.containers.is_empty());
-    let is_of_engine = |endpoint: &Endpoint| endpoint.node == node && endpoint.owner() == Owner::Engine;
+    let is_of_engine = |endpoint: &Endpoint| endpoint.node == node && endpoint.is_of_docker();
 
     is_listed || state.endpoints_of_network(network).any(is_of_engine)
 }

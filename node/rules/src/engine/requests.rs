@@ -59,7 +59,9 @@ pub fn name_decides(state: &State, me: NodeId, network: NetworkId, address: Opti
     }
 
     let mut reserved = state.leases_of_network(network).filter(|lease| lease.reserved_for.is_some());
-    let is_stopped = |endpoint: &Endpoint| endpoint.network == network && endpoint.state == EndpointState::Stopped;
+    let is_stopped = |endpoint: &Endpoint| {
+        endpoint.network == network && endpoint.state == EndpointState::Stopped && endpoint.is_of_docker()
+    };
     reserved.any(|lease| waits_for_name(state, network, lease.address)) && !state.endpoints_of_node(me).any(is_stopped)
 }
 

@@ -26,7 +26,8 @@ impl EngineView<'_> {
     /// Returns the stopped endpoints on a network that this node gives up. A container keeps at most one endpoint, and
     /// only the [`max_retained`] containers that stopped last keep a stopped endpoint.
     fn unneeded_endpoints(&self, network: &Network) -> Vec<&Endpoint> {
-        let own = || self.state.endpoints_of_node(self.me).filter(|endpoint| endpoint.network == network.id);
+        let own =
+            || self.state.endpoints_of_node(self.me).filter(|own| own.network == network.id && own.runtime.is_none());
         let mut stopped: Vec<&Endpoint> = own().filter(|endpoint| endpoint.state == EndpointState::Stopped).collect();
         if stopped.is_empty() {
             return stopped;
@@ -80,9 +81,11 @@ pub(crate) fn stop_time(state: &State, endpoint: &Endpoint) -> Option<Timestamp>
 
 /// Returns the maximum number of stopped containers per node that keep their addresses on a network. All nodes together
 /// keep at most a quarter of the addresses, but every node keeps at least one.
-fn max_retained(state: &State, network: &Network) -> usize {
+pub(super) fn max_retained(state: &State, network: &Network) -> usize {
     let addresses = network.subnets.iter().map(host_bits).min().map_or(0, |bits| 1 << bits);
-    let engines = state.engines_of_network(network.id).count().max(1);
+    // The host of a runtime has a block, but no copy.
+    let blocks = state.blocks.values().filter(|block| block.network == network.id && !block.without_engine);
+    let engines = state.engines_of_network(network.id).count().max(blocks.count()).max(1);
     (addresses / 4 / engines).clamp(1, MAX_RETAINED)
 }
 

@@ -66,7 +66,8 @@ pub(in crate::api) async fn facts(
     // The client has addresses to probe. Only the server has a queue.
     let server_port = if question.probed.is_empty() { question.port.parse().ok() } else { None };
     let process = process(daemon, &endpoint).await;
-    let pid = process.as_ref().map(|process| process.pid);
+    let without_engine = || if endpoint.is_of_docker() { None } else { kernel::newest_process(&sandbox) };
+    let pid = process.as_ref().map(|process| process.pid).or_else(without_engine);
     let user = user_of(process.as_ref(), &sandbox);
 
     let (resolution, unaccepted, default_route, inside, path) = tokio::join!(

@@ -19,9 +19,9 @@ use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::docker::revive::is_displaced;
 use crate::docker::scan::{Runs, Scan};
-use crate::docker::start::Starting;
 use crate::error::DaemonError;
 use crate::kernel;
+use crate::start::Starting;
 
 /// Time for which the engine may still list an endpoint after its end in the driver.
 const GRACE: Duration = Duration::from_secs(5);

@@ -30,6 +30,8 @@ pub(crate) struct Reporter {
     table: Arc<Table>,
     /// Time of the next review of all networks.
     next_review: Instant,
+    /// True if the host had podman or CNI at the previous run.
+    had_runtime: bool,
 }
 
 impl Periodic for Reporter {
@@ -70,13 +72,22 @@ impl Periodic for Reporter {
 impl Reporter {
     pub(crate) fn new(member: Arc<Member>) -> Self {
         let changes = member.changes();
-        Self { member, changes, index: LogIndex::ZERO, table: Arc::default(), next_review: Instant::now() }
+        Self {
+            member,
+            changes,
+            index: LogIndex::ZERO,
+            table: Arc::default(),
+            next_review: Instant::now(),
+            had_runtime: false,
+        }
     }
 
     /// Returns the networks that have changed since the previous run, or all networks.
     fn due_networks(&mut self) -> BTreeSet<NetworkId> {
         let now = Instant::now();
-        let is_review = self.next_review <= now;
+        let has_runtime = self.member.containers.has_runtime.initialized() && self.member.table().exists();
+        let is_review = self.next_review <= now || has_runtime != self.had_runtime;
+        self.had_runtime = has_runtime;
         if is_review {
             self.next_review = now + PERIOD;
             self.member.containers.drop_unused_copy();
@@ -104,6 +115,7 @@ impl Reporter {
         networks.retain(|network| {
             let key = (*network, self.member.node());
             table.holdings.contains_key(network)
+                || (has_runtime && replica.is_small())
                 || replica.blocks.contains_key(&key)
                 || replica.engine_networks.contains_key(&key)
         });
@@ -134,7 +146,12 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
     member.table().record(network, Event::Replicated).await?;
     let Some(table) = member.table().get() else { return Ok(()) };
 
-    if let Some(report) = member.table().with_context(|context| table.next_report(context, network)) {
+    let has_runtime = member.containers.has_runtime.initialized();
+    let due = member.table().with_context(|context| {
+        table.next_report(context, network).or_else(|| table.block_request(context, network).filter(|_| has_runtime))
+    });
+
+    if let Some(report) = due {
         // An interface must be gone before another node gets its address or its VNI.
         if !report.returned.is_empty() || !table.holdings.contains_key(&network) {
             member.reconciler.pass_for([]).await?;

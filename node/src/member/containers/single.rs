@@ -123,7 +123,9 @@ impl RoleKeeper {
     /// Ends the roles of the containers that have been gone for [`REMOVAL_GRACE`].
     fn end_removed(&mut self) {
         let details = self.member.local_endpoints.details();
-        let missing = details.has_answered().then(|| self.member.table().roles().missing(&details));
+        let has_docker = || self.member.view().engine_networks.keys().any(|(_, node)| *node == self.member.node());
+        let knows_all = details.has_answered() || (self.member.containers.has_runtime.initialized() && !has_docker());
+        let missing = knows_all.then(|| self.member.table().roles().missing(&details));
 
         let since = |name: &String| self.missing.get(name).copied().unwrap_or_else(Instant::now);
         self.missing = missing.into_iter().flatten().map(|name| (name.clone(), since(&name))).collect();

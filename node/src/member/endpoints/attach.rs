@@ -214,7 +214,9 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
         network.map(|network| network.vni)
     };
 
-    let problem = vni.and_then(|vni| report.problem_of(endpoint.id, vni, endpoint.egress.is_some()));
+    let problem = vni.and_then(|vni| {
+        report.problem_of(endpoint.id, vni, endpoint.egress.is_some() || endpoint.egress_host.is_some())
+    });
     let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.view(), endpoint)) else {
         return Ok(());
     };
@@ -289,10 +291,16 @@ fn select(member: &Member, selection: &Selection) -> Result<Vec<Endpoint>, Daemo
     if let Some(endpoint) = selected.iter().find(|endpoint| endpoint.owner() == Owner::Engine) {
         let network = state.networks.get(&endpoint.network).map_or("NETWORK", |network| &network.name);
         let message = format!(
-            "container {} belongs to Docker: pontoond detaches only containers that pontoon attach has attached",
-            endpoint.name
+            "container {} belongs to {}: pontoond detaches only containers that pontoon attach has attached",
+            endpoint.name,
+            endpoint.owner_name()
         );
-        let hint = ShellCommand::new("docker network disconnect").arg(network).arg(&endpoint.name);
+        let hint = match endpoint.engine_program() {
+            Some(program) => {
+                ShellCommand::new(program).words("network disconnect").arg(network).arg(&endpoint.name).to_string()
+            }
+            None => "stop the container with its engine".to_owned(),
+        };
         return Err(DaemonError::new(ErrorKind::OfEngine, message, hint));
     }
 
@@ -321,7 +329,7 @@ pub(crate) fn response(state: &State, endpoint: &Endpoint) -> v1::AttachResponse
     }
 }
 
-fn netns_error(path: &str, error: &kernel::KernelError) -> DaemonError {
+pub(crate) fn netns_error(path: &str, error: &kernel::KernelError) -> DaemonError {
     let message = format!("cannot use the network namespace {path}: {error}");
     let hint = "use the path of an existing network namespace of this host, such as /run/netns/NAME";
     DaemonError::new(ErrorKind::NetnsNotFound, message, hint)

@@ -178,6 +178,8 @@ impl Changing<'_> {
             ports: Vec::new(),
             service: HealthAndPorts::default(),
             former_addresses: Vec::new(),
+            runtime: None,
+            egress_host: None,
         })
     }
 

@@ -16,7 +16,7 @@ use crate::object::{
     HostRoute, Lease, LeaseState, Network, Node, NodeCertificate, NodeState, PastHolder, Placement, Pool, Sandbox,
     Subnet, Token, TokenRole, Voting, WrittenSubnet,
 };
-use crate::owner::Owner;
+use crate::owner::{Owner, Runtime};
 use crate::port::Protocol;
 use crate::switch::{Switch, SwitchStep};
 use crate::time::Timestamp;
@@ -27,6 +27,7 @@ enumeration!(SwitchStep = v1::SwitchStep, "a step" { Preparing, Adding, Sending,
 enumeration!(NodeState = v1::NodeState, "a node's state" { Joining, Ready, Down });
 enumeration!(Voting = v1::Voting, "a known voting setting" { Auto, Promoted, Demoted });
 enumeration!(Owner = v1::EndpointOwner, "an endpoint's owner" { Attach, Engine, Host });
+enumeration!(Runtime = v1::Runtime, "an engine" { Podman, Cni });
 enumeration!(TokenRole = v1::TokenRole, "a token's role" { Voter, Observer });
 enumeration!(EndpointState = v1::EndpointState, "an endpoint's state" { Pending, Active, Stopped, Spare, Recalled });
 
@@ -116,7 +117,7 @@ message!(EgressInterface = v1::EgressInterface { ifname, host });
 message!(
     Endpoint = v1::Endpoint, "endpoint" {
         id, network, node, name, container_id, aliases, mac, addresses, state, egress, created: created_ms, epoch,
-        ipv6_off, stored_owner: owner, engine_id, ports, service, former_addresses
+        ipv6_off, stored_owner: owner, engine_id, ports, service, former_addresses, runtime, egress_host
     }
     encode |endpoint| {
         sandbox: encode_sandbox(endpoint.sandbox()),

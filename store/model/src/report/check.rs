@@ -196,7 +196,7 @@ fn is_consistent(Row { endpoint, workload, listing }: &Row, subnets: &[Subnet]) 
 fn fits_its_owner(endpoint: &Endpoint) -> bool {
     match endpoint.owner() {
         Owner::Engine => endpoint.egress.is_none(),
-        Owner::Attach => endpoint.engine_id.is_none() && endpoint.is_placed(),
+        Owner::Attach => endpoint.engine_id.is_none() && endpoint.runtime.is_none() && endpoint.is_placed(),
         Owner::Host => false,
     }
 }

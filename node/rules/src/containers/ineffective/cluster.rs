@@ -1,11 +1,10 @@
 //! Warnings about labels without effect in the cluster's state.
 
 use pontoon_model::object::{Network, Node};
-use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, value};
 
-use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, PREFIX};
+use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, PREFIX, is_fulfilled};
 use crate::containers::workloads::{describe, labelled};
 
 /// Returns a warning for each mistyped or misplaced label. An engine tells a network's labels too late for a refusal.
@@ -26,7 +25,7 @@ fn of_network(network: &Network) -> impl Iterator<Item = String> {
             return Some(format!("label {key}={text} of network {name} has no effect; use {key}=true or false"));
         }
 
-        if !place.ignores(key) {
+        if !place.ignores(key) || is_fulfilled(network, key) {
             return None;
         }
 
@@ -51,7 +50,7 @@ fn of_node(state: &State, node: &Node) -> impl Iterator<Item = String> {
 /// Returns the warnings about the containers of `pontoon attach`. That command refuses an unknown key with the exact
 /// prefix, but stores a key such as `Pontoon.Service`.
 fn of_attached_containers(state: &State) -> impl Iterator<Item = String> {
-    let attached = labelled(state).into_iter().filter(|(endpoint, _)| endpoint.owner() != Owner::Engine);
+    let attached = labelled(state).into_iter().filter(|(endpoint, _)| !endpoint.is_of_docker());
 
     attached.flat_map(move |(endpoint, labels)| {
         let ignored = labels.keys().filter(|key| !key.starts_with(PREFIX) && KeyPlace::Container.ignores(key));

@@ -188,12 +188,6 @@ pub fn waits(state: &State, endpoint: &Endpoint) -> bool {
     own.role.phase != Phase::Serving || Rival::all(state).any(|rival| rival.displaces(&own))
 }
 
-/// Returns the engines' ids of the containers that wait.
-pub(crate) fn waiting_containers(state: &State) -> impl Iterator<Item = &String> {
-    let labelled = state.workloads.values().filter_map(|workload| state.endpoints.get(&workload.endpoint));
-    labelled.filter(|endpoint| waits(state, endpoint)).filter_map(|endpoint| endpoint.container_id.as_ref())
-}
-
 /// Returns the containers that wait because of a container.
 pub(crate) fn waiting_for<'a>(state: &'a State, holder: &Endpoint) -> impl Iterator<Item = &'a Endpoint> {
     Rival::of(state, holder).into_iter().flat_map(move |holder| {

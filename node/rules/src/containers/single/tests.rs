@@ -420,7 +420,7 @@ fn a_created_successor_keeps_the_role_of_its_name() {
         hosts.hosts[&1].roles.missing(&details)
     };
     let seen = |id: &str, idle: bool| {
-        (id.to_owned(), Some(ContainerDetails { name: "db".to_owned(), is_running: !idle, endpoints: Vec::new() }))
+        (id.to_owned(), Some(ContainerDetails { name: "db".to_owned(), is_running: !idle, ..Default::default() }))
     };
     assert!(missing(vec![seen("c1", false)]).is_empty());
     assert!(missing(vec![seen("c2", true)]).is_empty());

@@ -63,9 +63,11 @@ impl Table {
     }
 
     /// Returns the host numbers that the rows have on the gateway bridge.
-    fn egress_hosts(&self) -> BTreeSet<u32> {
+    pub(super) fn egress_hosts(&self) -> BTreeSet<u32> {
         let rows = self.holdings.values().flat_map(|holding| holding.rows());
-        rows.filter_map(|row| Some(row.endpoint.egress.as_ref()?.host)).collect()
+        let running = rows.map(|row| &row.endpoint).filter(|own| own.is_up());
+
+        running.filter_map(|own| own.egress.as_ref().map(|egress| egress.host).or(own.egress_host)).collect()
     }
 }
 

@@ -62,7 +62,7 @@ impl Basis {
 /// Returns the containers of a node that can request an address at their next start. Empty if no stopped container has
 /// an address: the identity of a starting container then changes nothing.
 pub fn restartable(view: &State, me: NodeId, network: NetworkId) -> Vec<EngineContainer> {
-    let endpoints = || view.reported_endpoints(network, me);
+    let endpoints = || view.reported_endpoints(network, me).filter(|own| own.runtime.is_none());
     if endpoints().all(Endpoint::is_up) {
         return Vec::new();
     }

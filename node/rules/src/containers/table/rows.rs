@@ -10,7 +10,7 @@ use pontoon_model::discovery::Listing;
 use pontoon_model::id::{EndpointId, Epoch, Mac};
 use pontoon_model::level::OWNERS;
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Placement};
-use pontoon_model::owner::Owner;
+use pontoon_model::owner::{Owner, Runtime};
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::report::Row;
 use pontoon_model::workload::Workload;
@@ -69,6 +69,9 @@ impl Step<'_> {
             self.holding.stock.index = self.holding.stock.index.max(self.context.replica.applied_index.0);
         }
 
+        // The predecessor may have belonged to another engine.
+        row.endpoint.runtime = None;
+        row.endpoint.egress_host = None;
         row.endpoint.created = self.context.now;
         row.endpoint.mac = start.mac.unwrap_or(row.endpoint.mac);
         self.take_mac(&row.endpoint)?;
@@ -124,6 +127,8 @@ impl Step<'_> {
             ports: Vec::new(),
             service: HealthAndPorts::default(),
             former_addresses: Vec::new(),
+            runtime: None,
+            egress_host: None,
         }
     }
 
@@ -249,8 +254,12 @@ impl Step<'_> {
         let row = Row { endpoint, workload, listing };
 
         match self.holding.find(|other| other.name == row.endpoint.name && other.id != row.endpoint.id) {
-            // A container of `pontoon attach` keeps its name.
-            Some(other) if other.endpoint.owner() != Owner::Engine => return self.put(without_name(&row)),
+            // A container of `pontoon attach` or of another engine keeps its name.
+            Some(other)
+                if other.endpoint.owner() != Owner::Engine || other.endpoint.runtime != row.endpoint.runtime =>
+            {
+                return self.put(without_name(&row));
+            }
             // An engine gives a name to one container at a time, so the other container was renamed or removed.
             Some(other) => self.put(without_name(other))?,
             None => {}
@@ -283,7 +292,7 @@ impl Step<'_> {
         let Some(row) = self.holding.row_of_engine(engine_id).cloned() else { return };
 
         // No later start could claim the row of an unknown container.
-        if row.endpoint.container_id.is_none() {
+        if row.endpoint.container_id.is_none() || !row.endpoint.runtime.is_none_or(Runtime::has_stopped_containers) {
             return self.remove(row.endpoint.id);
         }
 

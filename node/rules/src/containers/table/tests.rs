@@ -3,6 +3,7 @@
 mod attached;
 mod drafts;
 mod former;
+mod runtime;
 mod takeovers;
 
 use std::time::Duration;

@@ -115,16 +115,22 @@ impl ClusterFacts<'_> {
     /// Explains a server on a network that the client lacks.
     fn on_other_network(&self, question: &Question, client: &Endpoint, network: &Network) -> WalkStep {
         let node = self.node(client);
+        let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
+
         let command = match (client.owner(), client.sandbox()) {
             (Owner::Attach, Some(sandbox)) => ShellCommand::new("pontoon attach")
                 .option("--network", &network.name)
                 .option("--netns", &sandbox.netns)
                 .option("--name", &client.name),
             (Owner::Host, _) => ShellCommand::new("pontoon expose").arg(&network.name),
-            _ => ShellCommand::new("docker network connect").arg(&network.name).arg(&client.name),
+            _ => match client.engine_program() {
+                Some(program) => {
+                    ShellCommand::new(program).words("network connect").arg(&network.name).arg(&client.name)
+                }
+                None => return WalkStep::failure(StepKind::Network, evidence, "start the client on that network"),
+            },
         };
 
-        let evidence = format!("{} is on network {}, and {} on {node} is not", question.to, network.name, client.name);
         WalkStep::failure(StepKind::Network, evidence, "connect the client to that network, also in its compose file")
             .run(node, command)
     }

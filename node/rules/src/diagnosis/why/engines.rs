@@ -1,7 +1,6 @@
 //! What the engines know of a container that the state lacks, or that does not run.
 
 use pontoon_model::object::Endpoint;
-use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ContainerRun, StepKind};
@@ -22,7 +21,7 @@ impl Missing {
     /// Returns the question for a stopped container. `None`: the container is not Docker's.
     pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> Option<FollowUp> {
         let missing = Self { name: endpoint.name.clone(), node: Some(node.to_owned()) };
-        (endpoint.owner() == Owner::Engine).then_some(FollowUp::Engines(missing))
+        endpoint.is_of_docker().then_some(FollowUp::Engines(missing))
     }
 
     /// Returns the question for the container whose network a client uses.

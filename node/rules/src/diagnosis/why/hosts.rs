@@ -3,7 +3,6 @@
 use pontoon_model::container::Health;
 use pontoon_model::id::Mac;
 use pontoon_model::object::Endpoint;
-use pontoon_model::owner::Owner;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
@@ -11,10 +10,10 @@ use super::engines::{is_in_loop, restart_loop};
 use super::{ContainerPair, End, EndAnswer, Missing, NoAnswer, PairFacts, WalkStep};
 use crate::cluster::hosts::Outage;
 
-/// Adds a command of Docker, if the container is Docker's.
+/// Adds a command of Docker, or the same command of podman, if the container has one of these engines.
 pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, node: &str) -> WalkStep {
-    if endpoint.owner() == Owner::Engine {
-        step.run(node, ShellCommand::new("docker").words(verb).arg(&endpoint.name))
+    if let Some(program) = endpoint.engine_program() {
+        step.run(node, ShellCommand::new(program).words(verb).arg(&endpoint.name))
     } else {
         step
     }

@@ -59,7 +59,7 @@ async fn advise(
 }
 
 /// Adds the advice to the refusal of a chosen MAC.
-pub(super) async fn advise_on_mac(
+pub(crate) async fn advise_on_mac(
     daemon: &Daemon,
     member: &Member,
     network: NetworkId,
