@@ -22,6 +22,8 @@ use crate::stats::{median, ms, number};
 const STARTS: u32 = 15;
 /// Pause before a start, in which the engine and the daemon finish their work.
 const CALM: Duration = Duration::from_millis(300);
+/// Kinds of containers. Only a name that has had an address makes the daemon search for the starting container.
+const CASES: [&str; 3] = ["the first on its host", "a further one", "a further one with a new name"];
 
 /// Measures both drivers on each engine.
 pub(crate) fn measure(engines: &[EngineKind]) -> Result<Section> {
@@ -31,8 +33,8 @@ pub(crate) fn measure(engines: &[EngineKind]) -> Result<Section> {
             cluster.form()?;
             let (engine, version) = (cluster.engine(0), cluster.engine(0).version()?);
             let ours = waits(engine, "pontoon")?;
-            let _least = Least::start(engine, 2 * STARTS + 1)?;
-            let cases = ["the first on its host", "a further one"].into_iter().zip(ours).zip(waits(engine, DRIVER)?);
+            let _least = Least::start(engine, 3 * STARTS + 1)?;
+            let cases = CASES.into_iter().zip(ours).zip(waits(engine, DRIVER)?);
             for ((case, ours), least) in cases {
                 rows.push(vec![version.clone(), case.to_owned(), number(ours), number(least), number(ours - least)]);
             }
@@ -51,25 +53,26 @@ pub(crate) fn measure(engines: &[EngineKind]) -> Result<Section> {
     })
 }
 
-/// Returns the median waiting times for the first container of a network and for a further container, in milliseconds.
-fn waits(engine: &Engine, driver: &str) -> Result<[f64; 2]> {
+/// Returns the median waiting times for the [`CASES`], in milliseconds.
+fn waits(engine: &Engine, driver: &str) -> Result<[f64; 3]> {
     let proxy = Proxy::start(engine, driver)?;
     engine.docker(&format!("network create -d {driver} --ipam-driver {driver} {driver}"))?;
-    let start = |_| {
+    let start = |name: &str| {
         elapse(CALM);
         proxy.take();
-        engine.docker(&format!("run -d --net {driver} --name timed {IMAGE}"))?;
+        engine.docker(&format!("run -d --net {driver} --name {name} {IMAGE}"))?;
         let waited = proxy.take();
         ensure!(!waited.is_zero(), "the engine has bypassed the proxy");
-        engine.docker("rm -f timed")?;
+        engine.docker(&format!("rm -f {name}"))?;
         Ok(ms(waited))
     };
-    let starts = || anyhow::Ok(median(&(0..STARTS).map(start).collect::<Result<Vec<_>>>()?));
+    let starts = || anyhow::Ok(median(&(0..STARTS).map(|_| start("timed")).collect::<Result<Vec<_>>>()?));
     let first = starts()?;
     engine.docker(&format!("run -d --net {driver} --name resident {IMAGE}"))?;
     let further = starts()?;
+    let new = (0..STARTS).map(|number| start(&format!("new{number}"))).collect::<Result<Vec<_>>>()?;
     engine.docker("rm -f resident")?;
-    Ok([first, further])
+    Ok([first, further, median(&new)])
 }
 
 /// Proxy between an engine and a driver, which ends when this value is dropped.

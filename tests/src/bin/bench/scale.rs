@@ -151,10 +151,14 @@ fn with(size: Size) -> Result<Figures> {
     let index = *nodes[0].store.applied().borrow();
     wait_for("the first passes", PATIENCE, || nodes.iter().try_for_each(|node| in_order(node, index)))?;
     let figures = one_more(&nodes, &networks, size);
+    let entries = nodes[0].store.applied().borrow().0 - index.0;
+
     // Observers without members would search for members all the time.
     for node in nodes.into_iter().rev() {
         node.runtime.shutdown_background();
     }
+
+    ensure!(entries <= MEASURED as u64, "idle nodes have written: {MEASURED} endpoints took {entries} entries");
     figures
 }
 
