@@ -35,6 +35,37 @@ const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(3);
 /// Label and annotation with the value of `nerdctl run --name`.
 const NERDCTL_NAME: &str = "nerdctl/name";
 
+/// Settings of a chained plugin that would fail, or that the reconcile loop would undo.
+#[derive(Debug, PartialEq, Eq)]
+struct ChainConflict {
+    plugin: &'static str,
+    keys: &'static [&'static str],
+    why: &'static str,
+    cure: &'static str,
+}
+
+const CHAIN_CONFLICTS: &[ChainConflict] = &[
+    ChainConflict {
+        plugin: "tuning",
+        keys: &["mac", "mtu"],
+        why: "the other hosts must know the MAC and the MTU",
+        cure: "remove both keys; use MAC in CNI_ARGS, and the MTU of the network",
+    },
+    ChainConflict {
+        plugin: "bandwidth",
+        keys: &["ingressRate", "egressRate"],
+        why: "the interface has no peer in the host's namespace",
+        cure: "remove that plugin from the file",
+    },
+];
+
+impl ChainConflict {
+    fn is_in(&self, file: &Value) -> bool {
+        let mut plugins = file["plugins"].as_array().into_iter().flatten();
+        plugins.any(|plugin| plugin["type"] == self.plugin && self.keys.iter().any(|key| !plugin[key].is_null()))
+    }
+}
+
 /// A CNI file that names the plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct NetworkFile {
@@ -43,6 +74,8 @@ pub(crate) struct NetworkFile {
     pub(crate) network: String,
     /// True with the capability `portMappings`. Without the capability, an engine drops all ports in silence.
     pub(crate) gets_ports: bool,
+    /// A setting of a chained plugin that cannot work.
+    conflict: Option<&'static ChainConflict>,
 }
 
 /// Returns whether an engine of this host can use the plugin.
@@ -61,6 +94,16 @@ pub(crate) fn network_files() -> Vec<NetworkFile> {
     entries.filter_map(|entry| NetworkFile::read(entry.path())).collect()
 }
 
+/// Refuses a start if each file of the network chains a setting that cannot work. A plugin sees only its own part of
+/// the file, and the call does not name the file.
+fn check_chain(files: &[NetworkFile], network: &str) -> Result<(), DaemonError> {
+    let best = files.iter().filter(|file| file.network == network).min_by_key(|file| file.conflict.is_some());
+    let Some(NetworkFile { path, conflict: Some(conflict), .. }) = best else { return Ok(()) };
+
+    let message = format!("{} cannot chain these settings of {}: {}", path.display(), conflict.plugin, conflict.why);
+    Err(DaemonError::new(ErrorKind::OfEngine, message, conflict.cure))
+}
+
 impl NetworkFile {
     fn read(path: PathBuf) -> Option<Self> {
         if !matches!(path.extension()?.to_str()?, "conf" | "conflist" | "json") || !path.is_file() {
@@ -72,12 +115,15 @@ impl NetworkFile {
         let plugin = plugins.find(|plugin| plugin["type"] == PLUGIN)?;
 
         let network = plugin["network"].as_str().or(file["name"].as_str()).unwrap_or_default().to_owned();
-        Some(Self { path, network, gets_ports: plugin["capabilities"]["portMappings"] == true })
+        let conflict = CHAIN_CONFLICTS.iter().find(|conflict| conflict.is_in(&file));
+        Some(Self { path, network, conflict, gets_ports: plugin["capabilities"]["portMappings"] == true })
     }
 }
 
 /// Returns the names and labels from containerd's record, or the default for the container of another engine.
-pub(crate) async fn describe(id: &str) -> Result<Described, DaemonError> {
+pub(crate) async fn describe(id: &str, network: &str) -> Result<Described, DaemonError> {
+    check_chain(&network_files(), network)?;
+
     // Nomad's jobs must not depend on a containerd beside them.
     if is_uuid(id) {
         return Ok(Described::default());
@@ -148,6 +194,21 @@ mod tests {
             let file = NetworkFile::read(folder.path().join(name));
             assert_eq!(file.as_ref().map(|file| (file.network.as_str(), file.gets_ports)), expected, "{name}");
         }
+    }
+
+    #[test]
+    fn a_chained_setting_that_cannot_work_fails_the_start() {
+        let folder = tempfile::tempdir().unwrap();
+        let chain = |plugin: &str| {
+            let path = folder.path().join("app.conflist");
+            fs::write(&path, format!(r#"{{"name": "app", "plugins": [{{"type": "pontoon"}}, {plugin}]}}"#)).unwrap();
+            NetworkFile::read(path).unwrap()
+        };
+        let files = [chain(r#"{"type": "tuning", "mtu": 1300}"#), chain(r#"{"type": "tuning", "sysctl": {}}"#)];
+
+        assert!(check_chain(&files[..1], "app").unwrap_err().message.contains("settings of tuning"));
+        check_chain(&files[..1], "other").unwrap();
+        check_chain(&files, "app").unwrap();
     }
 
     #[test]

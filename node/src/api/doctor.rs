@@ -286,7 +286,7 @@ async fn check_docker(config: &DockerConfig) -> DockerResults {
 }
 
 async fn check_runtimes(member: Option<&Member>) -> RuntimeResults {
-    let survey = |cni::NetworkFile { path, network, gets_ports }| CniSurvey {
+    let survey = |cni::NetworkFile { path, network, gets_ports, .. }| CniSurvey {
         path: path.display().to_string(),
         network,
         gets_ports,

@@ -126,7 +126,7 @@ async fn start(
 
     let mut described = match runtime {
         Runtime::Podman => podman::describe(member, &id).await,
-        _ => cni::describe(&id).await?,
+        _ => cni::describe(&id, &network.name).await?,
     };
     let name = Some(request.name).filter(|name| !name.is_empty()).or(described.name).unwrap_or_else(|| id.clone());
     let aliases = distinct([request.aliases, described.aliases].concat());

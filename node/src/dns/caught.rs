@@ -2,7 +2,9 @@
 //! (docs/decisions/names.md).
 //!
 //! - `listeners`: answers or forwards the queries of one container
+//! - `fallback`: the host's name server, for a container without a real one
 
+mod fallback;
 mod listeners;
 
 use std::collections::BTreeMap;

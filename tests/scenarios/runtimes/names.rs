@@ -479,3 +479,28 @@ fn names_resolve_as_on_a_podman_bridge_before_release() -> Result<()> {
         Ok(())
     })
 }
+
+#[test]
+fn a_container_without_a_real_name_server_gets_that_of_its_host_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        let private = IpAddr::from([127, 0, 0, 7]);
+        NameServer::start(&cluster.hosts()[0].netns, private)?;
+        cluster.booted(0).write("/etc/resolv.conf", &format!("nameserver {private}\n"))?;
+
+        let podman = cluster.podman(0);
+        create_network(cluster, "app", "")?;
+        podman.docker("network create local")?;
+        podman.docker(&format!("run -d --name moved --net local {IMAGE} sleep 1d"))?;
+        podman.docker("network connect app moved")?;
+        podman.docker("network disconnect local moved")?;
+
+        let finds = |command: &str| {
+            let shown = podman.docker(&format!("{command} nslookup -type=a {OUTSIDE_NAME}"))?;
+            ensure!(shown.contains(&private.to_string()), "{command}: {shown}");
+            Ok(())
+        };
+        finds(&format!("run --rm --net local {IMAGE}"))?;
+        finds(&format!("run --rm --net app {IMAGE}"))?;
+        finds("exec moved")
+    })
+}

@@ -34,6 +34,10 @@ pub struct ContainerRecord {
     pub is_inspected: bool,
     /// Name of the image; empty if unknown.
     pub image: String,
+    /// Name servers that the user has chosen.
+    pub name_servers: Vec<String>,
+    /// Path of the container's resolv.conf on the host; empty if unknown.
+    pub resolv_conf: String,
     /// True if the engine is stopping the container.
     #[serde(skip)]
     pub is_stopping: bool,

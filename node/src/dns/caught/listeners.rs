@@ -10,6 +10,7 @@ use std::time::Duration;
 use hickory_proto::op::ResponseCode;
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::model::port::Protocol;
+use socket2::{Domain, Socket};
 use tokio::io::{AsyncWriteExt, Interest, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
@@ -18,6 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
+use super::fallback::host_server;
 use crate::dns::answer::{Query, Reaction, Transport, answer, failure, read, read_caught, refusal};
 use crate::dns::counts::AnswerKind;
 use crate::dns::forwarder::QUERY_TIMEOUT;
@@ -131,6 +133,17 @@ impl CaughtDns {
         spawn_blocking(move || ask(open.catch(), CatchListener { protocol, address }, client)).await?
     }
 
+    /// Returns the server for a client's queries, with a socket in the namespace that reaches the server.
+    async fn upstream(&self, protocol: Protocol, client: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
+        let (inside, called) = self.about_flow(protocol, client, Catch::upstream).await?;
+        let Some(of_host) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
+
+        let server = SocketAddr::new(of_host, called.port());
+        let socket = Socket::new(Domain::for_address(server), inside.r#type()?, None)?;
+        socket.set_nonblocking(true)?;
+        Ok((socket, server))
+    }
+
     /// Returns the response to a query that cannot be sent. An isolated container gets "no such name", because musl
     /// tries no further search domain after SERVFAIL.
     async fn unsent(&self, message: &[u8], protocol: Protocol, client: SocketAddr) -> Reaction {
@@ -191,7 +204,7 @@ impl CaughtDns {
 
     /// Sends a query from a socket of its own. The random port protects against forged responses (RFC 5452).
     async fn forward_datagram(&self, message: &[u8], client: SocketAddr) -> io::Result<UdpSocket> {
-        let (socket, server) = self.about_flow(Protocol::Udp, client, Catch::upstream).await?;
+        let (socket, server) = self.upstream(Protocol::Udp, client).await?;
         socket.connect(&server.into())?;
         socket.send(message)?;
         UdpSocket::from_std(socket.into())
@@ -288,7 +301,7 @@ impl CaughtDns {
     }
 
     async fn connect(&self, client: SocketAddr) -> io::Result<TcpStream> {
-        let (socket, server) = self.about_flow(Protocol::Tcp, client, Catch::upstream).await?;
+        let (socket, server) = self.upstream(Protocol::Tcp, client).await?;
         timeout(CONNECT_TIMEOUT, TcpSocket::from_std_stream(socket.into()).connect(server)).await?
     }
 }

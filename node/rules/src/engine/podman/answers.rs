@@ -102,6 +102,15 @@ pub struct PodmanContainer {
     network_settings: RunNetworks,
     #[serde(deserialize_with = "nullable")]
     mounts: Vec<RunMount>,
+    pub(super) resolv_conf_path: String,
+    pub(super) host_config: RunHostConfig,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub(super) struct RunHostConfig {
+    #[serde(deserialize_with = "nullable")]
+    pub(super) dns: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -50,17 +50,19 @@ impl PodmanInspection {
     /// Returns the record that replaces `known`. `image` has the labels of the image, if they are known.
     pub fn record(&self, known: &ContainerRecord, image: Option<&Labels>) -> ContainerRecord {
         let is_stopping = self.all().any(PodmanContainer::is_stopping);
+        let resolv_conf = self.container.resolv_conf_path.clone();
         if known.is_inspected {
-            return ContainerRecord { is_stopping, ..known.clone() };
+            return ContainerRecord { is_stopping, resolv_conf, ..known.clone() };
         }
 
         let mut record =
             ContainerRecord::new(self.container.labels().clone(), self.container.image_name.clone(), image);
         record.add_labels(known.given.clone());
+        record.name_servers.clone_from(&self.container.host_config.dns);
         if self.container.has_data() {
             volumes::add_mark(&mut record.labels);
         }
-        ContainerRecord { is_stopping, is_inspected: true, ..record }
+        ContainerRecord { is_stopping, resolv_conf, is_inspected: true, ..record }
     }
 
     /// Returns a warning if the container runs on one of the `networks` without a row.
