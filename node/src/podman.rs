@@ -1,6 +1,7 @@
 //! The adapter for podman (docs/decisions/runtimes.md). `pontoon_rules::engine::podman` decides.
 //!
 //! - `watcher`: keeps the rows equal to podman's containers
+//! - `revive`: repeats the starts that have got no answer
 //! - `files`: gives podman the cluster's networks
 //! - `creation`: `podman network create`
 //! - `labels`: the labels of a starting container
@@ -13,6 +14,7 @@ mod client;
 mod creation;
 mod files;
 mod labels;
+mod revive;
 mod watcher;
 
 use std::path::Path;
@@ -69,7 +71,7 @@ pub(crate) async fn run(daemon: Arc<Daemon>, member: Arc<Member>) {
         }
 
         let files = repeat(daemon.tasks.task("podman-files"), files::FileKeeper::new(&daemon, &member));
-        tokio::join!(files, watcher::run(&member, daemon.tasks.task(TASK)));
+        tokio::join!(files, watcher::run(&member, daemon.tasks.task(TASK)), revive::run(&daemon));
     };
     member.unless_stopped(work).await;
 }

@@ -46,8 +46,11 @@ impl RuntimeService for Runtimes {
         let daemon = self.0.clone();
         let member = self.member().await?;
 
-        let answer = run_to_completion(async move { start(&daemon, &member, request.into_inner()).await }).await?;
-        Ok(Response::new(answer))
+        let answer = run_to_completion(async move { start(&daemon, &member, request.into_inner()).await }).await;
+        if answer.as_ref().is_err_and(DaemonError::is_unanswered) {
+            self.0.engine.quorum.record_refusal();
+        }
+        Ok(Response::new(answer?))
     }
 
     async fn stop_container(

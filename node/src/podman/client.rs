@@ -1,11 +1,13 @@
 //! Client of podman's own API. Each connection starts podman's service, which ends after five idle seconds.
 
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
+use hyper::Method;
 use pontoon_rules::diagnosis::doctor::PodmanSurvey;
-use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanImage};
+use pontoon_rules::engine::podman::answers::{PodmanEntry, PodmanEvent, PodmanImage};
 use pontoon_store::model::object::Labels;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -61,8 +63,24 @@ pub(super) async fn containers() -> Result<Vec<PodmanEntry>, DaemonError> {
 }
 
 /// Inspects a container. Waits for its lock, and so for the end of its start.
-pub(super) async fn container(id: &str) -> Result<Option<PodmanContainer>, DaemonError> {
+pub(super) async fn container<T: DeserializeOwned>(id: &str) -> Result<Option<T>, DaemonError> {
     get(&format!("/containers/{}/json", encoded(id))).await
+}
+
+/// Returns the ids of the containers that are on one of these networks, and do not run.
+pub(super) async fn stopped_on(networks: &BTreeSet<String>) -> Result<Vec<String>, DaemonError> {
+    if networks.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let filters = encoded(&json!({ "network": networks, "status": ["created", "exited"] }).to_string());
+    let list: Vec<Value> = get(&format!("/containers/json?all=true&filters={filters}")).await?.unwrap_or_default();
+    Ok(list.iter().filter_map(|entry| entry["Id"].as_str()).map(str::to_owned).collect())
+}
+
+/// Starts a container.
+pub(super) async fn start(id: &str) -> Result<(), DaemonError> {
+    api().call(Method::POST, &format!("{ROOT}/containers/{}/start", encoded(id)), None).await.map(drop).map_err(failed)
 }
 
 /// Returns the ids of a pod's containers. Waits for their locks.

@@ -11,7 +11,7 @@ use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::table::Event;
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::podman::answers::PodmanEvent;
+use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEvent};
 use pontoon_rules::engine::podman::containers::{
     PodmanInspection, label_warnings, surplus, without_answer, without_container,
 };
@@ -260,7 +260,7 @@ impl PodmanWatcher<'_> {
 
     /// Inspects a container with the members of its pod, and updates its record.
     async fn inspect(&self, id: &str) -> Result<Option<PodmanInspection>, DaemonError> {
-        let Some(container) = client::container(id).await? else { return Ok(None) };
+        let Some(container) = client::container::<PodmanContainer>(id).await? else { return Ok(None) };
 
         let mut members = Vec::new();
         if let Some(pod) = container.held_pod() {
@@ -269,7 +269,7 @@ impl PodmanWatcher<'_> {
             others.retain(|other| other != id);
 
             for other in others {
-                members.extend(client::container(&other).await?);
+                members.extend(client::container::<PodmanContainer>(&other).await?);
             }
         }
 

@@ -163,6 +163,30 @@ fn a_host_boots_with_its_containers_while_the_voter_is_dead_before_release() -> 
     })
 }
 
+#[test]
+fn only_a_refused_container_with_a_restart_policy_starts_later_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        create_network(cluster, "app", "")?;
+        let podman = cluster.podman(0).clone();
+        for (name, policy) in [("job", "no"), ("first", "always"), ("second", "always")] {
+            run_server(&podman, name, &format!("--restart {policy}"))?;
+        }
+
+        // The second round shows that the error of the first round is forgotten.
+        for refused in ["first", "second"] {
+            podman.docker("stop --all -t 0")?;
+            cluster.daemon(0).term()?;
+            podman.refuses(&format!("start job {refused}"), &["pontoond"])?;
+            cluster.daemon(0).up()?;
+
+            answers(refused, |line| podman.exec(refused, line))?;
+            let running = podman.docker("ps --format {{.Names}}")?;
+            ensure!(running.trim() == refused, "{running}");
+        }
+        Ok(())
+    })
+}
+
 /// Checks that the container of each engine reaches the others, and that the port is open.
 fn three_engines_work(cluster: &Cluster) -> Result<()> {
     let host = cluster.booted(1);
