@@ -53,7 +53,13 @@ fn compare(cluster: &Cluster) -> Result<Vec<Vec<String>>> {
     for network in NETWORKS {
         podman.docker(&format!("run -d --net {network} {IMAGE}"))?;
     }
-    Ok(vec![first, row(podman, "a further one", "")?, row(podman, "a further one with `-p`", "-p 8080:80")?])
+    let further = row(podman, "a further one", "")?;
+    let first_port = row(podman, "the first one with `-p`", "-p 8080:80")?;
+
+    for (network, port) in NETWORKS.into_iter().zip(8081..) {
+        podman.docker(&format!("run -d --net {network} -p {port}:80 {IMAGE}"))?;
+    }
+    Ok(vec![first, further, first_port, row(podman, "a further one with `-p`", "-p 8080:80")?])
 }
 
 fn row(podman: &Docker, case: &str, options: &str) -> Result<Vec<String>> {
