@@ -306,6 +306,12 @@ mod tests {
         let expected = expected.into_iter().chain([
             "EndpointService/Attach".into(),
             "EndpointService/Detach".into(),
+            "RuntimeService/StartContainer".into(),
+            "RuntimeService/StopContainer".into(),
+            "RuntimeService/CheckContainer".into(),
+            "RuntimeService/CollectContainers".into(),
+            "RuntimeService/CheckNetwork".into(),
+            "RuntimeService/CreatePodmanNetwork".into(),
             "ExposureService/Expose".into(),
             "SingleService/Choose".into(),
         ]);

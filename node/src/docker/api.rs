@@ -85,8 +85,13 @@ impl Api {
         Ok(serde_json::from_slice(&self.call(Method::GET, path, None).await?)?)
     }
 
+    /// Requests an action without a body and without a result.
+    pub(crate) async fn post(&self, path: &str) -> Result<(), ApiError> {
+        self.call(Method::POST, path, None).await.map(drop)
+    }
+
     /// Sends a request, and returns the whole answer.
-    pub(crate) async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Bytes, ApiError> {
+    pub(super) async fn call(&self, method: Method, path: &str, body: Option<Value>) -> Result<Bytes, ApiError> {
         let whole = async { Ok(self.send(method, path, body).await?.collect().await?.to_bytes()) };
         timeout(TIMEOUT, whole).await.unwrap_or(Err(ApiError::Late(TIMEOUT)))
     }

@@ -5,7 +5,6 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use hyper::Method;
 use pontoon_rules::diagnosis::doctor::PodmanSurvey;
 use pontoon_rules::engine::podman::answers::{PodmanEntry, PodmanEvent, PodmanImage};
 use pontoon_store::model::object::Labels;
@@ -80,7 +79,7 @@ pub(super) async fn stopped_on(networks: &BTreeSet<String>) -> Result<Vec<String
 
 /// Starts a container.
 pub(super) async fn start(id: &str) -> Result<(), DaemonError> {
-    api().call(Method::POST, &format!("{ROOT}/containers/{}/start", encoded(id)), None).await.map(drop).map_err(failed)
+    api().post(&format!("{ROOT}/containers/{}/start", encoded(id))).await.map_err(failed)
 }
 
 /// Returns the ids of a pod's containers. Waits for their locks.

@@ -484,7 +484,7 @@ fn names_resolve_as_on_a_podman_bridge_before_release() -> Result<()> {
 fn a_container_without_a_real_name_server_gets_that_of_its_host_before_release() -> Result<()> {
     on_hosts(0, &[Software::PODMAN], |cluster| {
         let private = IpAddr::from([127, 0, 0, 7]);
-        NameServer::start(&cluster.hosts()[0].netns, private)?;
+        let server = NameServer::start(&cluster.hosts()[0].netns, private)?;
         cluster.booted(0).write("/etc/resolv.conf", &format!("nameserver {private}\n"))?;
 
         let podman = cluster.podman(0);
@@ -501,6 +501,19 @@ fn a_container_without_a_real_name_server_gets_that_of_its_host_before_release()
         };
         finds(&format!("run --rm --net local {IMAGE}"))?;
         finds(&format!("run --rm --net app {IMAGE}"))?;
-        finds("exec moved")
+        finds("exec moved")?;
+
+        podman.docker("network create --internal closed")?;
+        finds(&format!("run --rm --net app,closed {IMAGE}"))?;
+
+        let gateway = podman.docker("inspect --format {{.NetworkSettings.Networks.app.Gateway}} moved")?;
+        let shown = podman.exec("moved", &format!("nslookup -type=a {OUTSIDE_NAME} {}", gateway.trim()))?;
+        ensure!(shown.contains(&private.to_string()), "{shown}");
+
+        create_network(cluster, "inside", "--internal")?;
+        let before = server.clients.lock().len();
+        let isolated = finds(&format!("run --rm --net inside,closed {IMAGE}"));
+        ensure!(server.clients.lock().len() == before, "an isolated container has asked the host: {isolated:?}");
+        Ok(())
     })
 }

@@ -10,7 +10,7 @@ use std::time::Duration;
 use hickory_proto::op::ResponseCode;
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::model::port::Protocol;
-use socket2::{Domain, Socket};
+use socket2::{Domain, Socket, Type};
 use tokio::io::{AsyncWriteExt, Interest, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
@@ -19,7 +19,7 @@ use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::fallback::host_server;
+use super::fallback::{after_denial, host_server};
 use crate::dns::answer::{Query, Reaction, Transport, answer, failure, read, read_caught, refusal};
 use crate::dns::counts::AnswerKind;
 use crate::dns::forwarder::QUERY_TIMEOUT;
@@ -139,9 +139,7 @@ impl CaughtDns {
         let Some(of_host) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
 
         let server = SocketAddr::new(of_host, called.port());
-        let socket = Socket::new(Domain::for_address(server), inside.r#type()?, None)?;
-        socket.set_nonblocking(true)?;
-        Ok((socket, server))
+        Ok((host_socket(server, inside.r#type()?)?, server))
     }
 
     /// Returns the response to a query that cannot be sent. An isolated container gets "no such name", because musl
@@ -186,7 +184,7 @@ impl CaughtDns {
         } else if let Ok(permit) = UPSTREAM_SOCKETS.try_acquire() {
             match self.forward_datagram(message, client).await {
                 Ok(socket) => {
-                    let relay = self.clone().relay(socket, server_failure(message, AnswerKind::Failed), client, since);
+                    let relay = self.clone().relay(socket, message.to_vec(), client, since);
                     return Some(AbortOnDropHandle::new(tokio::spawn(async move {
                         relay.await;
                         drop(permit);
@@ -205,24 +203,26 @@ impl CaughtDns {
     /// Sends a query from a socket of its own. The random port protects against forged responses (RFC 5452).
     async fn forward_datagram(&self, message: &[u8], client: SocketAddr) -> io::Result<UdpSocket> {
         let (socket, server) = self.upstream(Protocol::Udp, client).await?;
-        socket.connect(&server.into())?;
-        socket.send(message)?;
-        UdpSocket::from_std(socket.into())
+        send_datagram(socket, server, message)
     }
 
     /// Returns the server's response to the client. A silent server stays silent.
-    async fn relay(self, socket: UdpSocket, if_refused: Reaction, client: SocketAddr, since: Instant) {
+    async fn relay(self, socket: UdpSocket, query: Vec<u8>, client: SocketAddr, since: Instant) {
         let response = async {
-            // A waiting query needs no buffer.
-            socket.ready(Interest::READABLE | Interest::ERROR).await?;
-            let mut bytes = vec![0; MAX_MESSAGE_BYTES];
-            let length = socket.recv(&mut bytes).await?;
-            bytes.truncate(length);
+            let called = socket.peer_addr()?;
+            let mut bytes = receive_datagram(socket).await?;
+
+            if let Some(outside) = after_denial(&self.lookups, called.ip(), &query, &bytes).await {
+                let server = SocketAddr::new(outside, called.port());
+                bytes = receive_datagram(send_datagram(host_socket(server, Type::DGRAM)?, server, &query)?).await?;
+            }
             io::Result::Ok(Reaction::Answer(bytes, AnswerKind::PassedOn))
         };
 
         match timeout(QUERY_TIMEOUT, response).await {
-            Ok(response) => self.send(response.unwrap_or(if_refused), client, since).await,
+            Ok(response) => {
+                self.send(response.unwrap_or_else(|_| server_failure(&query, AnswerKind::Failed)), client, since).await
+            }
             Err(_) => self.count(AnswerKind::Failed, since),
         }
     }
@@ -288,22 +288,52 @@ impl CaughtDns {
         client: SocketAddr,
     ) -> io::Result<Vec<u8>> {
         if let Some(mut server) = kept.take()
-            && let Ok(bytes) = exchange(&mut server, message).await
+            && let Ok(bytes) = self.exchange(&mut server, message).await
         {
             *kept = Some(server);
             return Ok(bytes);
         }
 
         let mut server = self.connect(client).await?;
-        let bytes = exchange(&mut server, message).await?;
+        let bytes = self.exchange(&mut server, message).await?;
         *kept = Some(server);
         Ok(bytes)
+    }
+
+    /// Asks a server, and after the denial of an internal bridge the outside server.
+    async fn exchange(&self, server: &mut TcpStream, query: &[u8]) -> io::Result<Vec<u8>> {
+        let called = server.peer_addr()?;
+        let bytes = exchange(server, query).await?;
+        let Some(outside) = after_denial(&self.lookups, called.ip(), query, &bytes).await else { return Ok(bytes) };
+
+        let mut outside = timeout(CONNECT_TIMEOUT, TcpStream::connect((outside, called.port()))).await??;
+        exchange(&mut outside, query).await
     }
 
     async fn connect(&self, client: SocketAddr) -> io::Result<TcpStream> {
         let (socket, server) = self.upstream(Protocol::Tcp, client).await?;
         timeout(CONNECT_TIMEOUT, TcpSocket::from_std_stream(socket.into()).connect(server)).await?
     }
+}
+
+fn host_socket(server: SocketAddr, kind: Type) -> io::Result<Socket> {
+    Socket::new(Domain::for_address(server), kind.nonblocking(), None)
+}
+
+fn send_datagram(socket: Socket, server: SocketAddr, message: &[u8]) -> io::Result<UdpSocket> {
+    socket.connect(&server.into())?;
+    socket.send(message)?;
+    UdpSocket::from_std(socket.into())
+}
+
+async fn receive_datagram(socket: UdpSocket) -> io::Result<Vec<u8>> {
+    // A waiting query needs no buffer.
+    socket.ready(Interest::READABLE | Interest::ERROR).await?;
+    let mut bytes = vec![0; MAX_MESSAGE_BYTES];
+
+    let length = socket.recv(&mut bytes).await?;
+    bytes.truncate(length);
+    Ok(bytes)
 }
 
 fn server_failure(message: &[u8], kind: AnswerKind) -> Reaction {
