@@ -109,7 +109,8 @@ fn many_flows_hurt_no_other_client(cluster: &Cluster, web: &Member, server: &Mem
     let quiet = Member::attach(cluster, 0, "quiet", "app", "")?;
     sysctl(&quiet.netns, LOW_PORTS)?;
     allow(cluster, "quiet", "alias=db", SERVED)?;
-    let high = Server::start(&web.netns, "web", 40000)?;
+    // The port lies above those of the earlier clients, whose sockets can still be in TIME_WAIT.
+    let high = Server::start(&web.netns, "web", 61000)?;
     web.netns.enter(|| {
         for _ in 0..20 {
             let socket = UdpSocket::bind("0.0.0.0:0")?;
@@ -124,7 +125,7 @@ fn many_flows_hurt_no_other_client(cluster: &Cluster, web: &Member, server: &Mem
     for client in [&quiet, web] {
         client.to(&server.addresses).answers_every_flow().context("after 20,000 flows")?;
     }
-    let closed = [(server.to(&web.addresses), &web.server), (Target::new(&quiet.netns, &web.addresses, 40000), &high)];
+    let closed = [(server.to(&web.addresses), &web.server), (Target::new(&quiet.netns, &web.addresses, 61000), &high)];
     in_parallel(&closed, |(target, server)| target.is_closed(server))
 }
 
