@@ -41,7 +41,7 @@ pub(crate) struct Interface {
     pub(crate) ifname: String,
 }
 
-/// What an adapter has learned from its engine about a starting container.
+/// The facts about a starting container that an adapter has learned from its engine.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Described {
     /// Name, for a call without one.

@@ -1,4 +1,4 @@
-//! What the daemon learns from podman, and what podman gets from the daemon.
+//! The daemon follows podman's containers, and gives podman the cluster's networks.
 
 use std::fs;
 use std::time::Duration;
