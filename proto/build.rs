@@ -42,7 +42,9 @@ const ENUM_FIELDS: &[(&str, &str)] = &[
     ("pontoon.v1.SetPolicyMode.mode", "PolicyMode"),
     ("pontoon.v1.SetPolicyModeRequest.mode", "PolicyMode"),
     ("pontoon.v1.PolicyView.mode", "PolicyMode"),
+    ("pontoon.v1.PolicyView.egress_mode", "PolicyMode"),
     ("pontoon.v1.ListDropsResponse.mode", "PolicyMode"),
+    ("pontoon.v1.ListDropsResponse.egress_mode", "PolicyMode"),
 ];
 
 /// Fields with keys and hashes. `-o json` prints hexadecimal digits instead of a list of bytes.

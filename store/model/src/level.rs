@@ -119,3 +119,6 @@ pub const DECLARATIONS: u32 = 19;
 
 /// Lowest feature level with the containers of podman and CNI.
 pub const RUNTIMES: u32 = 19;
+
+/// Lowest feature level with egress rules.
+pub const EGRESS_RULES: u32 = 19;

@@ -21,7 +21,7 @@ const MAX_LABELS: usize = 64;
 /// Maximum length of a label's key, in bytes.
 const MAX_LABEL_KEY: usize = 128;
 /// Maximum length of a label's value, in bytes.
-const MAX_LABEL_VALUE: usize = 512;
+pub(super) const MAX_LABEL_VALUE: usize = 512;
 /// Maximum length of quoted input in a message, in characters.
 const MAX_QUOTED: usize = 80;
 
@@ -163,6 +163,11 @@ pub(super) fn check_text(what: &str, text: &str, max: usize) -> Result<(), Rejec
 
 /// Checks the labels of an object. `what` is the object's name for messages, such as `network "web"`.
 pub(super) fn check_labels(what: &str, labels: &Labels) -> Result<(), Rejection> {
+    check_labels_up_to(what, labels, |_| MAX_LABEL_VALUE)
+}
+
+/// Checks the labels of an object. `max_value` returns the maximum length of a key's value, in bytes.
+pub(super) fn check_labels_up_to(what: &str, labels: &Labels, max_value: fn(&str) -> usize) -> Result<(), Rejection> {
     let refuse = |message: String, hint: String| Err(Rejection::new(Reason::InvalidLabel, message, hint));
     check_label_count(what, labels.len())?;
     for (key, value) in labels {
@@ -170,8 +175,8 @@ pub(super) fn check_labels(what: &str, labels: &Labels) -> Result<(), Rejection>
             let hint = format!("use a key of 1 to {MAX_LABEL_KEY} bytes without = and control characters");
             return refuse(format!("{} cannot be the key of a label of {what}", shown(key)), hint);
         }
-        if value.len() > MAX_LABEL_VALUE || value.chars().any(char::is_control) {
-            let hint = format!("use a value of up to {MAX_LABEL_VALUE} bytes without control characters");
+        if value.len() > max_value(key) || value.chars().any(char::is_control) {
+            let hint = format!("use a value of up to {} bytes without control characters", max_value(key));
             return refuse(format!("label {} of {what} cannot have the value {}", shown(key), shown(value)), hint);
         }
     }

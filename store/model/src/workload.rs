@@ -7,11 +7,14 @@ use crate::codec::field::message;
 use crate::command::{Action, Outcome};
 use crate::id::{EndpointId, NetworkId};
 use crate::kind::{Interest, Kind};
-use crate::level::BALANCING;
+use crate::level::{BALANCING, EGRESS_RULES};
 use crate::name;
 use crate::object::{Endpoint, Labels};
 use crate::rejection::{Reason, Rejection};
 use crate::state::{ObjectKey, State};
+
+/// Maximum length of [`Workload::ALLOW_OUT_LABEL`], in bytes: enough for about 150 names.
+const MAX_ALLOW_OUT: usize = 4096;
 
 /// Facts about the container of an endpoint.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,6 +34,9 @@ pub struct Workload {
 message!(Workload = v1::Workload { network, endpoint, container_id, labels, stopping });
 
 impl Workload {
+    /// Label with the egress rules of a container. Its value may be longer than that of other labels.
+    pub const ALLOW_OUT_LABEL: &str = "pontoon.allow-out";
+
     /// Returns the workload of an endpoint's present container.
     pub fn of(endpoint: &Endpoint, labels: Labels, stopping: bool) -> Self {
         let container_id = endpoint.container_id.clone();
@@ -47,7 +53,8 @@ impl Workload {
     /// # Errors
     /// When the labels are too many or too long, or have control characters.
     pub fn check_labels(container: &str, labels: &Labels) -> Result<(), Rejection> {
-        name::check_labels(&format!("container {container}"), labels)
+        let max_value = |key: &str| if key == Self::ALLOW_OUT_LABEL { MAX_ALLOW_OUT } else { name::MAX_LABEL_VALUE };
+        name::check_labels_up_to(&format!("container {container}"), labels, max_value)
     }
 }
 
@@ -68,6 +75,18 @@ impl Kind for Workload {
 }
 
 impl State {
+    /// Checks the labels of a container as the oldest member does, because all members must agree on a refusal.
+    ///
+    /// # Errors
+    /// See [`Workload::check_labels`].
+    pub fn check_workload_labels(&self, container: &str, labels: &Labels) -> Result<(), Rejection> {
+        if self.has_level(EGRESS_RULES) {
+            Workload::check_labels(container, labels)
+        } else {
+            name::check_labels(&format!("container {container}"), labels)
+        }
+    }
+
     /// Returns the workload of an endpoint's present container.
     pub fn workload(&self, endpoint: &Endpoint) -> Option<&Workload> {
         let known = self.workloads.get(&(endpoint.network, endpoint.id));
@@ -87,7 +106,7 @@ impl Action for Workload {
             let message = format!("endpoint {} has another container now", endpoint.id);
             return Err(Rejection::new(Reason::EpochMismatch, message, "look at the container again"));
         }
-        Self::check_labels(&endpoint.name, &self.labels)?;
+        change.state.check_workload_labels(&endpoint.name, &self.labels)?;
 
         if self.is_empty() {
             change.drop_workload(self.network, self.endpoint);

@@ -20,3 +20,13 @@ impl NodeMethod for v1::ListTakeoversRequest {
     const NAME: &str = "ListTakeovers";
     type Response = v1::ListTakeoversResponse;
 }
+
+impl NodeMethod for v1::ListEgressDropsRequest {
+    const NAME: &str = "ListEgressDrops";
+    type Response = v1::ListEgressDropsResponse;
+}
+
+impl NodeMethod for v1::JudgeEgressRequest {
+    const NAME: &str = "JudgeEgress";
+    type Response = v1::JudgeEgressResponse;
+}

@@ -14,7 +14,7 @@ use crate::hash::TokenHash;
 use crate::id::{ClusterId, Mac, NodeId, TokenId, Vni};
 use crate::log_index::LogIndex;
 use crate::object::Labels;
-use crate::policy::Traffic;
+use crate::policy::{Target, Traffic};
 use crate::port::Port;
 use crate::rejection::Reason;
 use crate::selector::Term;
@@ -172,6 +172,7 @@ as_text! {
     Port: "a port such as 443/tcp",
     Reason: "a reason",
     SocketAddr: "an address and port such as 192.168.140.200:7300",
+    Target: "a target such as example.com",
     Term: "a selector such as name=web",
     TokenId: "16 hexadecimal digits",
     Traffic: "ports such as 8000-8100/tcp",

@@ -13,7 +13,6 @@ use crate::object::{Endpoint, EngineNetwork, Subnet};
 use crate::owner::Owner;
 use crate::rejection::{Reason, Rejection};
 use crate::state::State;
-use crate::workload::Workload;
 
 impl State {
     /// Checks the texts and the sizes of a row.
@@ -40,7 +39,7 @@ impl State {
         if let Some(listing) = &row.listing {
             listing.check(name)?;
         }
-        row.workload.iter().try_for_each(|workload| Workload::check_labels(name, &workload.labels))
+        row.workload.iter().try_for_each(|workload| self.check_workload_labels(name, &workload.labels))
     }
 
     /// Checks a network in a node's engine.

@@ -2,9 +2,12 @@
 
 use super::*;
 use crate::id::RuleId;
+use crate::level::EGRESS_RULES;
 use crate::movable::*;
 use crate::policy::*;
 use crate::selector::Selector;
+use crate::tests::limits::has_maximum;
+use crate::workload::Workload;
 
 fn world(multicast: bool) -> (World, Network) {
     let mut world = World::founded();
@@ -49,15 +52,19 @@ fn a_mistyped_mode_does_not_open_a_network() {
         ("enforced", PolicyMode::Enforce),
         ("", PolicyMode::Enforce),
     ] {
-        network.labels.insert(PolicyMode::LABEL.into(), text.into());
-        assert_eq!(network.policy(), mode, "{text}");
+        network.labels = [(PolicyMode::LABEL.into(), text.into())].into();
+        assert_eq!((network.policy(), network.egress_mode()), (mode, PolicyMode::Off), "{text}");
+
+        network.labels = [(PolicyMode::EGRESS_LABEL.into(), text.into())].into();
+        assert_eq!((network.policy(), network.egress_mode()), (PolicyMode::Off, mode), "{text}");
     }
 }
 
 #[test]
 fn a_rule_exists_once_and_keeps_its_network() {
     let (mut world, Network { id: network, .. }) = world(false);
-    let rule = |to| Command::CreateRule(CreateRule { network, from: Peers::Any, to, ports: vec![Traffic::All] });
+    let rule =
+        |to| Command::CreateRule(CreateRule { network, from: Peers::Any, to, ports: vec![Traffic::All], out: None });
     assert_eq!(world.ok(rule(Peers::Host)), world.ok(rule(Peers::Host)));
     world.refused(rule(Peers::Outside), Reason::InvalidSelector, &["way out"]);
     world.refused(Command::RemoveNetwork { network }, Reason::NetworkInUse, &["has rules"]);
@@ -69,6 +76,49 @@ fn a_rule_exists_once_and_keeps_its_network() {
     );
     world.ok(Command::RemoveRules(RemoveRules { network, rules: vec![id] }));
     world.ok(Command::RemoveNetwork { network });
+}
+
+#[test]
+fn an_egress_rule_leads_from_containers_to_its_target() {
+    let (mut world, Network { id: network, .. }) = world(false);
+    let rule = |from, to, target| {
+        Command::CreateRule(CreateRule { network, from, to, ports: vec![Traffic::All], out: Some(target) })
+    };
+
+    for target in [Target::Host, Target::Internet, Target::Host] {
+        world.ok(rule(Peers::Any, Peers::Outside, target));
+    }
+    assert_eq!(world.state.rules_of(network).count(), 2);
+    assert_eq!(rule(Peers::Any, Peers::Outside, Target::Host).feature_level(), EGRESS_RULES);
+
+    for (from, to) in [(Peers::Host, Peers::Outside), (Peers::Outside, Peers::Outside), (Peers::Any, Peers::Any)] {
+        world.refused(rule(from, to, Target::Host), Reason::InvalidSelector, &["from containers"]);
+    }
+}
+
+#[test]
+fn the_egress_mode_leaves_the_policy_alone() {
+    let (mut world, Network { id: network, .. }) = world(false);
+    let command = Command::SetPolicyMode(SetPolicyMode { network, mode: PolicyMode::Audit, egress: true });
+    assert_eq!(command.feature_level(), EGRESS_RULES);
+
+    world.ok(command);
+    let changed = &world.state.networks[&network];
+    assert_eq!((changed.policy(), changed.egress_mode()), (PolicyMode::Off, PolicyMode::Audit));
+}
+
+#[test]
+fn only_the_label_of_egress_rules_is_longer_and_only_without_older_members() {
+    let (World { mut state, .. }, _) = world(false);
+    let fits = |state: &State, key: &str, bytes: usize| {
+        state.check_workload_labels("c", &[(key.to_owned(), "x".repeat(bytes))].into()).is_ok()
+    };
+
+    has_maximum(4096, |bytes| fits(&state, Workload::ALLOW_OUT_LABEL, bytes));
+    has_maximum(512, |bytes| fits(&state, "pontoon.allow", bytes));
+
+    state.cluster.as_mut().unwrap().feature_level = EGRESS_RULES - 1;
+    has_maximum(512, |bytes| fits(&state, Workload::ALLOW_OUT_LABEL, bytes));
 }
 
 #[test]

@@ -394,10 +394,23 @@ fn of_policies(state: &State, &Dice { kind, a, b, c, .. }: &Dice) -> Command {
         62 => Command::SetPolicyMode(SetPolicyMode {
             network,
             mode: [PolicyMode::Off, PolicyMode::Enforce][usize::from(b % 2)],
+            egress: c % 2 == 0,
         }),
+        63 if b % 3 == 0 => {
+            let target = ["*.example.com", "nas.", "[2001:db8::/32]", "10.1.0.7", "internet"][usize::from(c % 5)];
+            let from = Peers::Selected(selector);
+            let out = Some(target.parse().unwrap());
+            Command::CreateRule(CreateRule { network, from, to: Peers::Outside, ports: vec![Traffic::All], out })
+        }
         63 => {
             let ports = vec![Traffic::Ports(Protocol::Udp, 1, 1 + u16::from(b % 2)), Traffic::Icmp];
-            Command::CreateRule(CreateRule { network, from: Peers::Host, to: Peers::Selected(selector), ports })
+            Command::CreateRule(CreateRule {
+                network,
+                from: Peers::Host,
+                to: Peers::Selected(selector),
+                ports,
+                out: None,
+            })
         }
         64 => {
             let (network, rule) = pick(state.rules.keys().copied(), b, (network, RuleId(9999)));
