@@ -230,7 +230,7 @@ pub(crate) enum Command {
     Publish(PublishCommand),
     /// Put this host on a network, or list the exposed hosts
     Expose(ExposeArgs),
-    /// Decide which containers of a network may connect to each other
+    /// Decide which connections the containers of a network may make
     #[command(subcommand)]
     Policy(PolicyCommand),
     /// Reserve addresses that move between containers, as with keepalived

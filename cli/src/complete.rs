@@ -70,6 +70,9 @@ fn with_names(command: Command) -> Command {
             Some("CONTAINER") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(containers))),
             Some("NODE") => argument.add(ArgValueCandidates::new(|| from_daemon(nodes))),
             Some("FROM" | "TO[:PORT]") if !is_option => argument.add(ArgValueCandidates::new(|| from_daemon(peers))),
+            Some("TARGET") if argument.get_id() == "out" => {
+                argument.add(ArgValueCandidates::new(|| Vec::from(["host", "internet"].map(CompletionCandidate::new))))
+            }
             Some("TARGET") => argument.add(ArgValueCandidates::new(|| from_daemon(targets))),
             Some("TOKEN") if !joins => argument.add(ArgValueCandidates::new(|| from_daemon(tokens))),
             Some("FILTER") if has_events => argument.add(ArgValueCandidates::new(event_filters)),

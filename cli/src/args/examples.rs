@@ -94,6 +94,8 @@ const EXAMPLES: &[&str] = &[
     "pontoon policy drops web --suggest",
     "pontoon policy allow web --from name=api --to name=db --port 5432",
     "pontoon policy mode web enforce",
+    "pontoon policy mode web enforce --egress",
+    "pontoon policy allow web --from name=api --out pay.example.com --port 443",
     "pontoon policy mode web",
     "pontoon policy drops web",
     "pontoon policy allow web --from any --to label=role=dns --port 53/udp,53/tcp",

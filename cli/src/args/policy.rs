@@ -19,15 +19,18 @@ pub(crate) enum PolicyCommand {
         /// New mode [default: print the present mode]
         #[arg(value_parser = one_of::<ModeArg>(), conflicts_with = "stale")]
         mode: Option<ModeArg>,
+        /// Use the mode of the egress rules, for connections to the outside
+        #[arg(long)]
+        egress: bool,
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Allow connections from clients to servers, and print the id of the rule
+    /// Allow connections from clients to servers or to the outside, and print the id of the rule
     Allow(AllowArgs),
     /// List modes and rules
     #[command(visible_alias = "list")]
     Ls {
-        /// Name or id of the network [default: all networks with a policy or a rule]
+        /// Name or id of the network [default: all networks with a mode or a rule]
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         network: Option<String>,
         /// Print only ids; only the rules of commands have ids
@@ -45,7 +48,7 @@ pub(crate) enum PolicyCommand {
         /// Ids of the rules
         #[arg(value_name = "ID", required_unless_present = "all")]
         rules: Vec<u64>,
-        /// Remove all rules of commands; the mode and the rules of labels stay
+        /// Remove all rules of commands; the modes and the rules of labels stay
         #[arg(short, long, conflicts_with = "rules")]
         all: bool,
     },
@@ -71,8 +74,11 @@ pub(crate) struct AllowArgs {
     #[arg(long, required = true, value_name = "TERM")]
     pub(crate) from: Vec<String>,
     /// Servers: the terms of --from, except outside; may be repeated
-    #[arg(long, required = true, value_name = "TERM")]
+    #[arg(long, required_unless_present = "out", value_name = "TERM")]
     pub(crate) to: Vec<String>,
+    /// Target of an egress rule, in place of --to: a name, *.NAME, an address, a prefix, internet or host
+    #[arg(long, conflicts_with = "to", value_name = "TARGET", value_parser = not_empty)]
+    pub(crate) out: Option<String>,
     /// Port of the servers, such as 5432, 53/udp or 8000-8100; or icmp, vrrp or all; may be repeated [default: all]
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',', value_parser = not_empty)]
     pub(crate) ports: Vec<String>,

@@ -185,6 +185,8 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon policy allow n --to a", MissingRequiredArgument),
         // An empty variable of a script must not open all ports.
         ("pontoon policy allow n --from a --to b --port=", ValueValidation),
+        ("pontoon policy allow n --from a --to b --out host", ArgumentConflict),
+        ("pontoon policy allow n --from a --out=", ValueValidation),
         ("pontoon policy rm n", MissingRequiredArgument),
         ("pontoon policy rm n 57 --all", ArgumentConflict),
         ("pontoon address create db", MissingRequiredArgument),
@@ -311,6 +313,7 @@ const DOCS: &str = concat!(
     include_str!("../../../docs/encryption.md"),
     include_str!("../../../docs/services.md"),
     include_str!("../../../docs/policy.md"),
+    include_str!("../../../docs/egress.md"),
     include_str!("../../../docs/multicast.md"),
 );
 

@@ -7,6 +7,7 @@ use pontoon_proto::v1::{
 };
 use pontoon_proto::value;
 
+use super::policy::EGRESS_RULES;
 use super::repeat::Creation;
 use super::{each, line};
 use crate::args::{CreateArgs, LabelChange, NetworkCommand, Pair, SetArgs, accepts, map};
@@ -48,6 +49,8 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         Symbol("CreateNetworkRequest.multicast").needed_by("--multicast", args.multicast),
         Symbol("CreateNetworkRequest.discover").needed_by("--discover", has_prefix(&args.discover)),
         POLICIES.needed_by("a policy", args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL)),
+        EGRESS_RULES
+            .needed_by("egress rules", args.labels.iter().any(|label| label.key == render::network::EGRESS_LABEL)),
         Symbol("CreateNetworkRequest.mtu_auto").needed_by("--mtu auto", args.mtu == Some(0)),
         NEWER_VALUES
             .needed_by("a subnet by its size", args.subnets.iter().any(|subnet| subnet.starts_with("0.0.0.0/"))),
@@ -150,6 +153,7 @@ async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), F
     let (set_labels, remove_labels) = LabelChange::split(&args.labels);
     let options = [
         POLICIES.needed_by("a policy", set_labels.contains_key(render::network::POLICY_LABEL)),
+        EGRESS_RULES.needed_by("egress rules", set_labels.contains_key(render::network::EGRESS_LABEL)),
         NEWER_VALUES.needed_by(NEW_SWITCH, set_labels.iter().any(|(key, value)| is_new_switch(key, value))),
         Symbol("ConfigureNetworkRequest.discover").needed_by("--discover", has_prefix(&args.discover)),
     ];

@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    CreateRuleRequest, ListDropsRequest, ListPoliciesRequest, ListPoliciesResponse, PolicyMode, PolicyResponse,
-    PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
+    CreateEgressRuleRequest, CreateRuleRequest, ListDropsRequest, ListPoliciesRequest, ListPoliciesResponse,
+    PolicyMode, PolicyResponse, PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
 };
 
 use super::line;
@@ -12,32 +12,32 @@ use crate::args::{AllowArgs, PolicyCommand, ReadArgs};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
-use crate::session::{Kind, Session};
+use crate::session::{Kind, Session, Symbol};
+
+/// An older daemon would ignore the labels of egress rules, and leave the containers open.
+pub(super) const EGRESS_RULES: Symbol = Symbol("PolicyService.SetEgressMode");
 
 pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
-        PolicyCommand::Mode { network, mode: None, read } => {
-            let answer = list(network, *read, session, output).await?;
-            output.message(&answer, || answer.policies.iter().map(mode_line).collect())
-        }
-        PolicyCommand::Mode { network, mode: Some(mode), .. } => {
-            let request = SetPolicyModeRequest { network: network.clone(), mode: PolicyMode::from(*mode).into() };
-            let answer =
-                session.call(Kind::WORK, "setting the mode", session.policies().set_policy_mode(request)).await?;
-            print(&answer, output, mode_line)
-        }
-        PolicyCommand::Allow(AllowArgs { network, from, to, ports, repeat }) => {
-            let request = CreateRuleRequest {
-                network: network.clone(),
-                from: from.clone(),
-                to: to.clone(),
-                ports: ports.clone(),
+        PolicyCommand::Mode { network, mode, egress, read } => {
+            session.require(&[EGRESS_RULES.needed_by("--egress", *egress)]).await?;
+            let mode_line = |policy: &PolicyView| {
+                line(&render::policy::mode(if *egress { policy.egress_mode } else { policy.mode }))
             };
-            let creation = Creation { session, output, option: *repeat };
-            let send = async |request| session.policies().create_rule(request).await;
-            let answer = creation.call(Kind::WORK, "creating the rule", request, send).await?;
-            print(&answer, output, id_lines)
+
+            let Some(mode) = mode else {
+                let answer = list(network, *read, session, output).await?;
+                return output.message(&answer, || answer.policies.iter().map(mode_line).collect());
+            };
+
+            let request = SetPolicyModeRequest { network: network.clone(), mode: PolicyMode::from(*mode).into() };
+            let mut client = session.policies();
+            let send = async {
+                if *egress { client.set_egress_mode(request).await } else { client.set_policy_mode(request).await }
+            };
+            print(&session.call(Kind::WORK, "setting the mode", send).await?, output, mode_line)
         }
+        PolicyCommand::Allow(args) => print(&allow(args, session, output).await?, output, id_lines),
         PolicyCommand::Ls { network, quiet, read } => {
             let answer = list(network.as_deref().unwrap_or_default(), *read, session, output).await?;
             output.message(&answer, || {
@@ -55,6 +55,26 @@ pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Out
         }
         PolicyCommand::Drops { network, suggest } => drops(network, *suggest, session, output).await,
     }
+}
+
+/// Creates a rule of either kind.
+async fn allow(args: &AllowArgs, session: &Session, output: &Output) -> Result<PolicyResponse, Failure> {
+    session.require(&[EGRESS_RULES.needed_by("--out", args.out.is_some())]).await?;
+
+    let creation = Creation { session, output, option: args.repeat };
+    let network = args.network.clone();
+    let from = args.from.clone();
+    let ports = args.ports.clone();
+
+    if let Some(out) = args.out.clone() {
+        let request = CreateEgressRuleRequest { network, from, out, ports };
+        let send = async |request| session.policies().create_egress_rule(request).await;
+        return creation.call(Kind::WORK, "creating the rule", request, send).await;
+    }
+
+    let request = CreateRuleRequest { network, from, to: args.to.clone(), ports };
+    let send = async |request| session.policies().create_rule(request).await;
+    creation.call(Kind::WORK, "creating the rule", request, send).await
 }
 
 /// Reads the policies, and prints the warnings of the answer.
@@ -81,21 +101,17 @@ async fn drops(network: &str, suggest: bool, session: &Session, output: &Output)
         if suggest {
             render::policy::suggestions(&answer, session.daemon_option.as_deref())
         } else {
-            render::policy::drops(&answer.drops, Timestamp::now())
+            render::policy::drops(&answer, Timestamp::now())
         }
     })
 }
 
 /// Prints an answer and its warnings.
-fn print(answer: &PolicyResponse, output: &Output, text: fn(&PolicyView) -> String) -> Result<(), Failure> {
+fn print(answer: &PolicyResponse, output: &Output, text: impl Fn(&PolicyView) -> String) -> Result<(), Failure> {
     output.warnings(&answer.warnings);
     output.message(answer, || answer.policy.iter().map(text).collect())
 }
 
-fn mode_line(policy: &PolicyView) -> String {
-    line(&render::policy::mode(policy))
-}
-
 fn id_lines(policy: &PolicyView) -> String {
-    policy.rules.iter().filter_map(render::policy::id).map(|id| line(&id)).collect()
+    policy.rules.iter().chain(&policy.egress_rules).filter_map(render::policy::id).map(|id| line(&id)).collect()
 }

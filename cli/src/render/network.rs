@@ -8,6 +8,8 @@ use super::{ago, block, endpoint, labels, list as join, or_none, quoted, section
 
 /// Label of a network with the mode of its policy.
 pub(crate) const POLICY_LABEL: &str = "pontoon.policy";
+/// Label of a network with the mode of its egress rules.
+pub(crate) const EGRESS_LABEL: &str = "pontoon.egress";
 
 /// Formats all networks.
 pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
@@ -56,6 +58,7 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
     lines.extend(network.multicast.then(|| ("Multicast", "yes".to_owned())));
     lines.extend((!network.discover.is_empty()).then(|| ("Discovery", join(&network.discover))));
     lines.extend(network.labels.get(POLICY_LABEL).map(|mode| ("Policy", one_line(mode))));
+    lines.extend(network.labels.get(EGRESS_LABEL).map(|mode| ("Egress", one_line(mode))));
     lines.extend((!network.description.is_empty()).then_some(("Description", network.description)));
     lines.extend(answer.data_path.iter().map(|path| ("Path", data_path(path))));
     let containers = section("Containers", &endpoint::on_network(&answer.endpoints));

@@ -2,16 +2,24 @@
 
 use jiff::Timestamp;
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView};
+use pontoon_proto::v1::{
+    EgressDrop, ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView,
+};
 
 use super::{NONE, ago, container, list as join, name, or_none, quoted, table};
 
 /// Headings for the cells of a rule.
 const RULE_HEADINGS: [&str; 7] = ["ID", "FROM", "TO", "PORTS", "CLIENTS", "SERVERS", "SOURCE"];
+/// Headings for the cells of an egress rule.
+const EGRESS_HEADINGS: [&str; 6] = ["ID", "FROM", "OUT", "PORTS", "CLIENTS", "SOURCE"];
 
-/// Returns the name of a policy's mode.
-pub(crate) fn mode(policy: &PolicyView) -> String {
-    name::<PolicyMode>(policy.mode)
+/// Returns the name of a mode.
+pub(crate) fn mode(number: i32) -> String {
+    name::<PolicyMode>(number)
+}
+
+fn is_on(mode: PolicyMode) -> bool {
+    matches!(mode, PolicyMode::Audit | PolicyMode::Enforce)
 }
 
 /// Returns the id of a rule. Only the rules of commands have ids.
@@ -19,20 +27,47 @@ pub(crate) fn id(view: &RuleView) -> Option<String> {
     view.rule.as_ref().filter(|rule| rule.id != 0).map(|rule| rule.id.to_string())
 }
 
-/// Formats the rules of networks. A network without rules has one row for its mode.
+/// Formats the rules of networks, with a table for each kind in use.
 pub(crate) fn list(policies: &[PolicyView]) -> String {
-    let rows = policies.iter().flat_map(|policy| {
-        let placeholder = policy.rules.is_empty().then(|| RULE_HEADINGS.map(|_| NONE.to_owned()));
-        let rules = policy.rules.iter().map(cells).chain(placeholder);
-        rules.map(|cells| [quoted(&policy.network_name), mode(policy)].into_iter().chain(cells))
-    });
-    table(&[&["NETWORK", "MODE"][..], &RULE_HEADINGS].concat(), rows)
+    let mut within = Vec::new();
+    let mut outside = Vec::new();
+
+    for policy in policies {
+        let has_egress = is_on(policy.egress_mode()) || !policy.egress_rules.is_empty();
+        if has_egress {
+            outside.extend(rows(&policy.network_name, policy.egress_mode, &policy.egress_rules, egress_cells));
+        }
+        if !has_egress || is_on(policy.mode()) || !policy.rules.is_empty() {
+            within.extend(rows(&policy.network_name, policy.mode, &policy.rules, cells));
+        }
+    }
+
+    let mut tables = Vec::new();
+    if !within.is_empty() || outside.is_empty() {
+        tables.push(table(&[&["NETWORK", "MODE"][..], &RULE_HEADINGS].concat(), within));
+    }
+    if !outside.is_empty() {
+        tables.push(table(&[&["NETWORK", "EGRESS"][..], &EGRESS_HEADINGS].concat(), outside));
+    }
+    tables.join("\n")
+}
+
+/// Returns the rows of a network's rules. A network without rules has one row for its mode.
+fn rows<const N: usize>(
+    network: &str,
+    mode_number: i32,
+    rules: &[RuleView],
+    cells: fn(&RuleView) -> [String; N],
+) -> Vec<Vec<String>> {
+    let placeholder = rules.is_empty().then(|| [NONE; N].map(str::to_owned));
+    let rules = rules.iter().map(cells).chain(placeholder);
+    rules.map(|cells| [quoted(network), mode(mode_number)].into_iter().chain(cells).collect()).collect()
 }
 
 fn cells(view: &RuleView) -> [String; RULE_HEADINGS.len()] {
     let rule = view.rule.clone().unwrap_or_default();
     // The selector of such a rule repeats the whole label.
-    let to = if view.origin == "label" { server_names(view) } else { join(&rule.to) };
+    let to = if view.origin == "label" { names(&view.server_names, view.servers) } else { join(&rule.to) };
     let id = id(view).unwrap_or_default();
 
     [
@@ -46,25 +81,46 @@ fn cells(view: &RuleView) -> [String; RULE_HEADINGS.len()] {
     ]
 }
 
-/// Lists the servers of a rule. An ellipsis stands for the servers that the answer does not name.
-fn server_names(view: &RuleView) -> String {
-    let mut names: Vec<_> = view.server_names.iter().map(|name| container(name)).collect();
-    if view.servers as usize > names.len() {
+fn egress_cells(view: &RuleView) -> [String; EGRESS_HEADINGS.len()] {
+    let rule = view.rule.clone().unwrap_or_default();
+    let from = if view.origin == "label" { names(&view.client_names, view.clients) } else { join(&rule.from) };
+    let id = id(view).unwrap_or_default();
+
+    [or_none(&id), from, rule.out, join(&rule.ports), view.clients.to_string(), view.origin.clone()]
+}
+
+/// Lists the containers of a rule. An ellipsis stands for the containers that the answer does not name.
+fn names(named: &[String], count: u32) -> String {
+    let mut names: Vec<_> = named.iter().map(|name| container(name)).collect();
+    if count as usize > names.len() {
         names.push("…".to_owned());
     }
     join(&names)
 }
 
-/// Formats the connections that had no rule.
-pub(crate) fn drops(drops: &[PolicyDrop], now: Timestamp) -> String {
-    let rows = drops.iter().map(|drop| {
-        let from = drop.from.as_ref().map(party).unwrap_or_default();
-        let to = drop.to.as_ref().map(party).unwrap_or_default();
-        let last = ago(now.as_millisecond().unsigned_abs().saturating_sub(drop.age_ms), now);
-        let allowed = if drop.allowed { "yes" } else { "no" }.to_owned();
-        [from, to, drop.port.clone(), drop.packets.to_string(), last, allowed]
+/// Formats the connections that had no rule, with a table for each kind of rules in use.
+pub(crate) fn drops(answer: &ListDropsResponse, now: Timestamp) -> String {
+    let last = |age_ms| ago(now.as_millisecond().unsigned_abs().saturating_sub(age_ms), now);
+    let yes_or_no = |allowed| if allowed { "yes" } else { "no" }.to_owned();
+    let end = |end: &Option<Party>| end.as_ref().map(party).unwrap_or_default();
+
+    let within = answer.drops.iter().map(|PolicyDrop { from, to, port, packets, age_ms, allowed }| {
+        [end(from), end(to), port.clone(), packets.to_string(), last(*age_ms), yes_or_no(*allowed)]
     });
-    table(&["FROM", "TO", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], rows)
+    let outside = answer.egress_drops.iter().map(|EgressDrop { from, out, port, packets, age_ms, allowed, .. }| {
+        let port = if port.is_empty() { "lookup" } else { port }.to_owned();
+        [end(from), out.clone(), port, packets.to_string(), last(*age_ms), yes_or_no(*allowed)]
+    });
+
+    let has_egress = is_on(answer.egress_mode()) || !answer.egress_drops.is_empty();
+    let mut tables = Vec::new();
+    if !has_egress || is_on(answer.mode()) || !answer.drops.is_empty() {
+        tables.push(table(&["FROM", "TO", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], within));
+    }
+    if has_egress {
+        tables.push(table(&["FROM", "OUT", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], outside));
+    }
+    tables.join("\n")
 }
 
 fn party(party: &Party) -> String {
@@ -74,7 +130,8 @@ fn party(party: &Party) -> String {
 
 /// Formats a shell command for each missing rule. `daemon_option` sends the commands to the daemon that has answered.
 pub(crate) fn suggestions(answer: &ListDropsResponse, daemon_option: Option<&str>) -> String {
-    answer.suggestions.iter().map(|rule| suggestion(&answer.network_name, rule, daemon_option)).collect()
+    let rules = answer.suggestions.iter().chain(&answer.egress_suggestions);
+    rules.map(|rule| suggestion(&answer.network_name, rule, daemon_option)).collect()
 }
 
 fn suggestion(network: &str, rule: &PolicyRule, daemon_option: Option<&str>) -> String {
@@ -82,8 +139,12 @@ fn suggestion(network: &str, rule: &PolicyRule, daemon_option: Option<&str>) -> 
     for term in &rule.from {
         allow = allow.option("--from", term);
     }
-    for term in &rule.to {
-        allow = allow.option("--to", term);
+    if rule.out.is_empty() {
+        for term in &rule.to {
+            allow = allow.option("--to", term);
+        }
+    } else {
+        allow = allow.option("--out", &rule.out);
     }
     allow = allow.option("--port", rule.ports.join(","));
     if let Some(option) = daemon_option {

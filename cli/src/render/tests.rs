@@ -202,10 +202,10 @@ fn a_network_shows_the_prefixes_of_its_discovery() {
 
 #[test]
 fn a_network_shows_multicast_and_its_policy() {
-    let labels = [("pontoon.policy".into(), "audit".into())].into();
+    let labels = [("pontoon.policy".into(), "audit".into()), ("pontoon.egress".into(), "enforce".into())].into();
     let network = Some(Network { multicast: true, labels, ..network() });
     let answer = InspectNetworkResponse { network, ..Default::default() };
-    assert!(network::inspect(&answer, now()).contains("Multicast: yes\nPolicy:    audit\n"));
+    assert!(network::inspect(&answer, now()).contains("Multicast: yes\nPolicy:    audit\nEgress:    enforce\n"));
 }
 
 #[test]

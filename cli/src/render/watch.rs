@@ -144,7 +144,8 @@ fn put(index: u64, verb: &str, object: &Object, names: &mut Names) -> String {
         Some(Kind::PolicyRule(rule)) => {
             let network = names.of(ObjectKind::Network, rule.network);
             let ports = list(&rule.ports);
-            let ends = format!("from {} to {}", list(&rule.from), list(&rule.to));
+            let to = if rule.out.is_empty() { list(&rule.to) } else { format!("outside {}", rule.out) };
+            let ends = format!("from {} to {to}", list(&rule.from));
             line("rule", &rule.id.to_string(), format!("{ends} on network {network}, ports: {ports}"))
         }
         Some(Kind::Block(block)) => {

@@ -19,10 +19,32 @@ fn policy() -> PolicyView {
         clients: 1,
         servers: 2,
         server_names: vec!["db-1".into()],
+        client_names: vec![],
     };
     let rules =
         vec![view(rule(57, "name=db"), "command"), view(rule(0, "label=pontoon.allow=web:53/udp,icmp"), "label")];
-    PolicyView { network_name: "a".into(), mode: PolicyMode::Audit.into(), rules }
+    PolicyView { network_name: "a".into(), mode: PolicyMode::Audit.into(), rules, ..Default::default() }
+}
+
+fn egress_rule(id: u64, out: &str) -> PolicyRule {
+    PolicyRule { out: out.into(), ..rule(id, "outside") }
+}
+
+/// Returns the network `out`, which has only egress rules.
+fn restricted() -> PolicyView {
+    let view = |rule, origin: &str| RuleView {
+        rule: Some(rule),
+        origin: origin.into(),
+        clients: 2,
+        client_names: vec!["job-1".into()],
+        ..Default::default()
+    };
+    PolicyView {
+        network_name: "out".into(),
+        egress_mode: PolicyMode::Enforce.into(),
+        egress_rules: vec![view(egress_rule(58, "host"), "command"), view(egress_rule(0, "*.lan"), "label")],
+        ..Default::default()
+    }
 }
 
 fn address(network: &str, declared: bool) -> AddressView {
@@ -42,13 +64,25 @@ impl PolicyService for Canned {
         Ok(Response::new(PolicyResponse { policy: Some(policy()), warnings: self.record(request.get_ref()) }))
     }
 
+    async fn set_egress_mode(&self, request: Request<SetPolicyModeRequest>) -> Answer<PolicyResponse> {
+        Ok(Response::new(PolicyResponse { policy: Some(restricted()), warnings: self.record(request.get_ref()) }))
+    }
+
+    async fn create_egress_rule(&self, request: Request<CreateEgressRuleRequest>) -> Answer<PolicyResponse> {
+        Ok(Response::new(PolicyResponse { policy: Some(restricted()), warnings: self.record(request.get_ref()) }))
+    }
+
     async fn remove_rules(&self, request: Request<RemoveRulesRequest>) -> Answer<PolicyResponse> {
         Ok(Response::new(PolicyResponse { policy: Some(policy()), warnings: self.record(request.get_ref()) }))
     }
 
     async fn list_policies(&self, request: Request<ListPoliciesRequest>) -> Answer<ListPoliciesResponse> {
-        let closed = PolicyView { network_name: "b".into(), mode: PolicyMode::Enforce.into(), rules: vec![] };
-        let policies = if request.get_ref().network.is_empty() { vec![policy(), closed] } else { vec![policy()] };
+        let closed = PolicyView { network_name: "b".into(), mode: PolicyMode::Enforce.into(), ..Default::default() };
+        let policies = match request.get_ref().network.as_str() {
+            "" => vec![policy(), closed],
+            "out" => vec![restricted()],
+            _ => vec![policy()],
+        };
         Ok(Response::new(ListPoliciesResponse { policies, freshness: None, warnings: self.record(request.get_ref()) }))
     }
 
@@ -57,7 +91,13 @@ impl PolicyService for Canned {
         let party = |name: &str, node: &str| Party { name: name.into(), node_name: node.into(), ..Default::default() };
         let (from, to) = (Some(party("outside", "")), Some(party("db", "h2")));
         let request = request.into_inner();
+        let has_egress = request.network == "out";
+        let query =
+            EgressDrop { from: to.clone(), out: "a.lan".into(), packets: 2, age_ms: 150_000, ..Default::default() };
         Ok(Response::new(ListDropsResponse {
+            egress_mode: PolicyMode::Off.into(),
+            egress_drops: Vec::from_iter(has_egress.then_some(query)),
+            egress_suggestions: Vec::from_iter(has_egress.then(|| egress_rule(0, "[fd00::1]"))),
             mode: PolicyMode::Audit.into(),
             drops: vec![PolicyDrop { from, to, port: "53/udp".into(), packets: 3, age_ms: 150_000, allowed: false }],
             suggestions: vec![rule(0, &format!("label={}", request.network))],

@@ -18,6 +18,10 @@ fn options_reach_the_daemon_and_warnings_go_to_standard_error() {
     check("policy mode a --stale", "audit\n", json!({"network": "a", "read": {"stale": true}}));
     let allow = json!({"network": "a", "from": ["web", "label=k=1,2"], "to": ["any"], "ports": ["1", "2", "icmp"]});
     check("policy allow a --from web --from label=k=1,2 --to any --port 1,2 --port icmp", "57\n", allow);
+    check("policy mode out enforce --egress", "enforce\n", json!({"network": "out", "mode": "enforce"}));
+    check("policy mode out --egress", "enforce\n", json!({"network": "out", "read": {"stale": false}}));
+    let allow_out = json!({"network": "out", "from": ["web"], "out": "*.lan", "ports": ["443"]});
+    check("policy allow out --from web --out *.lan --port 443", "58\n", allow_out);
     check("policy ls", "NETWORK ", json!({"network": "", "read": {"stale": false}}));
     check("policy rm a 57 58", "57\n", json!({"network": "a", "rules": [57, 58], "all": false}));
     check("policy rm a --all", "57\n", json!({"network": "a", "rules": [], "all": true}));
@@ -46,6 +50,26 @@ pontoon policy allow a --from name=web --to label=a --port 53/udp,icmp
 ID   NAME   NETWORK   ADDRESS      SELECTOR                SELECTED   HOLDER
 9    db     a         10.0.1.200   name=db                 2          db on h2
 9    db     b         10.0.1.200   label pontoon.movable   2          db on h2
+";
+    assert_eq!(lines.map(|line| run(&daemon, line).stdout).concat(), expected);
+}
+
+#[test]
+fn egress_rules_and_their_drops_have_their_own_tables() {
+    let daemon = Daemon::start();
+    let lines = ["policy ls out", "policy ls out -q", "policy drops out", "policy drops out --suggest"];
+    let expected = "\
+NETWORK   EGRESS    ID   FROM       OUT     PORTS          CLIENTS   SOURCE
+out       enforce   58   name=web   host    53/udp, icmp   2         command
+out       enforce   -    job-1, …   *.lan   53/udp, icmp   2         label
+58
+FROM      TO         PORT     PACKETS   LAST            ALLOWED NOW
+outside   db on h2   53/udp   3         2 minutes ago   no
+
+FROM       OUT     PORT     PACKETS   LAST            ALLOWED NOW
+db on h2   a.lan   lookup   2         2 minutes ago   no
+pontoon policy allow out --from name=web --to label=out --port 53/udp,icmp
+pontoon policy allow out --from name=web --out '[fd00::1]' --port 53/udp,icmp
 ";
     assert_eq!(lines.map(|line| run(&daemon, line).stdout).concat(), expected);
 }

@@ -85,6 +85,23 @@ fn an_option_reaches_only_the_daemons_that_know_it() {
 }
 
 #[test]
+fn egress_rules_reach_no_daemon_that_would_ignore_them() {
+    let daemon = Daemon::released("2dace9c0", "0.3.0");
+
+    for line in [
+        "network create n --label pontoon.egress=enforce",
+        "network set n --label pontoon.egress=enforce",
+        "policy mode n --egress",
+        "policy mode n enforce --egress",
+        "policy allow n --from any --out host",
+    ] {
+        let done = run(&daemon, line);
+        assert!(done.code == Some(1) && done.stderr.contains("too old"), "{line}: {done:?}");
+    }
+    assert!(!has_request(&daemon) && daemon.seen.latest.lock().unwrap().is_null());
+}
+
+#[test]
 fn a_support_bundle_asks_only_for_the_kinds_that_the_daemon_knows() {
     let daemon = Daemon::released("c5b1424", "0.2.0");
 

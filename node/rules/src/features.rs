@@ -3,6 +3,7 @@
 //! - [`dns`]: names of containers, and the networks on which they resolve
 //! - [`services`]: backends, published ports, and hosts on networks
 //! - [`policy`]: connections that the containers of a network may make
+//! - `outbound`: egress rules, the connections that a container may make to the outside
 //! - [`movable`]: addresses that pass between containers
 //! - [`multicast`]: frames to all hosts
 //! - [`discovery`]: the containers of all hosts, in the form of Docker's API
@@ -14,6 +15,8 @@ pub mod discovery;
 pub mod dns;
 pub mod movable;
 pub mod multicast;
+#[doc(hidden)]
+pub mod outbound;
 pub mod policy;
 pub mod preflight;
 pub mod relay;

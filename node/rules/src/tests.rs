@@ -1,6 +1,7 @@
 //! Tests and properties of the plan.
 
 mod egress;
+mod egress_rules;
 mod encryption;
 mod events;
 mod fast_path;

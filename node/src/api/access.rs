@@ -56,7 +56,7 @@ fn needs(path: &str) -> Needs {
         }
         ("NodeService", "LabelNode" | "SetVoting")
         | ("BalancerService", "CreateService" | "DrainBackend" | "RemoveService" | "PublishPorts" | "UnpublishPorts")
-        | ("PolicyService", "SetPolicyMode" | "CreateRule" | "RemoveRules")
+        | ("PolicyService", "SetPolicyMode" | "SetEgressMode" | "CreateRule" | "CreateEgressRule" | "RemoveRules")
         | ("AddressService", "CreateAddress" | "RemoveAddress")
         | ("NetworkService", "CreateNetwork" | "ConfigureNetwork" | "RemoveNetwork") => Needs::Role(Role::Operator),
         ("ClusterService", "Configure" | "ConfigurePools" | "RotateAuthority" | "Lock" | "Backup")

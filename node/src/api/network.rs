@@ -243,7 +243,7 @@ fn expect_network(outcome: Outcome) -> Result<Network, DaemonError> {
     }
 }
 
-/// Refuses labels that set a policy while a node does not know policies.
+/// Refuses labels that set a policy or an egress mode while a node would ignore them.
 fn check_policy(member: &Member, labels: &Labels) -> Result<(), DaemonError> {
     let checked = pontoon_rules::features::policy::check_level(&member.replica(), labels);
     checked.map_err(|refused| DaemonError::new(ErrorKind::FeatureLevel, refused.message, refused.hint))

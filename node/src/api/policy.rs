@@ -1,4 +1,4 @@
-//! Policies in the admin API.
+//! Policies and egress rules in the admin API.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,18 +7,20 @@ use pontoon_proto::v1::policy_service_server::PolicyService;
 use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::dataplane::fast_path::VERDICT_LIFE;
 use pontoon_rules::features::multicast::hosts;
-use pontoon_rules::features::policy::{Policy, merge_drops, suggestions, warnings};
+use pontoon_rules::features::policy::{Policy, RuleKind, merge_drops, suggestions, warnings};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{NetworkId, RuleId};
 use pontoon_store::model::object::Network;
-use pontoon_store::model::policy::{CreateRule, Peers, PolicyMode, PolicyRule, RemoveRules, SetPolicyMode, Traffic};
+use pontoon_store::model::policy::{
+    CreateRule, Peers, PolicyMode, PolicyRule, RemoveRules, SetPolicyMode, Target, Traffic,
+};
 use pontoon_store::model::rejection::Reason;
 use tokio::time::sleep;
 use tonic::{Request, Response, Status};
 
 use super::access::origin;
 use super::inquiry::{TOO_MANY_DROPS, ask, settle};
-use super::repeat;
+use super::{egress_drops, repeat};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -36,63 +38,19 @@ pub(crate) struct Policies(pub(crate) Arc<Daemon>);
 #[tonic::async_trait]
 impl PolicyService for Policies {
     async fn set_policy_mode(&self, request: Request<v1::SetPolicyModeRequest>) -> Answer {
-        let member = self.0.member()?;
-        let v1::SetPolicyModeRequest { network, mode } = request.get_ref();
-        let unknown =
-            |_| DaemonError::new(Reason::InvalidMode, format!("{mode} is no mode"), "use off, audit or enforce");
-        // `write` supplies the id of the network.
-        let wanted = SetPolicyMode::try_from(v1::SetPolicyMode { network: 0, mode: *mode }).map_err(unknown)?;
+        self.set_mode(&request, RuleKind::Policy).await
+    }
 
-        let command = |network| Command::SetPolicyMode(SetPolicyMode { network, ..wanted });
-        let Written { outcome, host_warnings } = self.write(&request, network, command).await?;
-
-        let mut answer = view(&member, network, |_| true).await?;
-        if let Outcome::Network(changed) = outcome
-            && changed.engine.is_some()
-            && wanted.mode == PolicyMode::Enforce
-            && member.replica().rules_of(changed.id).count() == 0
-        {
-            let cure = format!("also give the network the label {}=enforce there", PolicyMode::LABEL);
-            let warning = format!("after docker compose down, network {network} gets the mode of its file: {cure}");
-            answer.warnings.push(warning);
-        }
-        if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Enforce && policy.rules.is_empty()) {
-            let cure = format!("see {}", ShellCommand::new("pontoon policy drops").arg(network).words("--suggest"));
-            answer.warnings.push(format!("network {network} has no rule, so no connection passes: {cure}"));
-        }
-        answer.warnings.extend(host_warnings);
-        Ok(Response::new(answer))
+    async fn set_egress_mode(&self, request: Request<v1::SetPolicyModeRequest>) -> Answer {
+        self.set_mode(&request, RuleKind::Egress).await
     }
 
     async fn create_rule(&self, request: Request<v1::CreateRuleRequest>) -> Answer {
-        let member = self.0.member()?;
-        let network = &request.get_ref().network;
-        let wanted = parse_rule(request.get_ref())?;
+        self.create(&request, &request.get_ref().network, parse_rule(request.get_ref())?).await
+    }
 
-        if repeat::may_repeat(&member, &request).await {
-            let is_equal = |rule: &PolicyRule| {
-                rule.id != DERIVED_RULE
-                    && rule.from == wanted.from
-                    && rule.to == wanted.to
-                    && rule.ports == wanted.ports
-            };
-            let answer = view(&member, network, is_equal).await?;
-            if answer.policy.iter().any(|policy| !policy.rules.is_empty()) {
-                return Ok(repeat::unchanged(Response::new(answer)));
-            }
-        }
-
-        let command = |network| Command::CreateRule(CreateRule { network, ..wanted });
-        let Written { outcome, host_warnings } = self.write(&request, network, command).await?;
-        let Outcome::PolicyRule(created) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
-
-        let mut answer = view(&member, network, |rule| rule.id == created.id).await?;
-        if answer.policy.iter().any(|policy| policy.mode() == v1::PolicyMode::Off) {
-            let cure = format!("run {}", ShellCommand::new("pontoon policy mode").arg(network).arg("enforce"));
-            answer.warnings.push(format!("the policy of network {network} is off, so all connections pass: {cure}"));
-        }
-        answer.warnings.extend(host_warnings);
-        Ok(Response::new(answer))
+    async fn create_egress_rule(&self, request: Request<v1::CreateEgressRuleRequest>) -> Answer {
+        self.create(&request, &request.get_ref().network, parse_egress_rule(request.get_ref())?).await
     }
 
     async fn remove_rules(&self, request: Request<v1::RemoveRulesRequest>) -> Answer {
@@ -104,7 +62,8 @@ impl PolicyService for Policies {
         let policy = view(&member, network, is_removed).await?.policy;
 
         // The command also gets the named ids without a rule, and refuses these ids.
-        let found = policy.iter().flat_map(|policy| &policy.rules).flat_map(|view| &view.rule).map(|rule| &rule.id);
+        let views = policy.iter().flat_map(|policy| policy.rules.iter().chain(&policy.egress_rules));
+        let found = views.flat_map(|view| &view.rule).map(|rule| &rule.id);
         let ids: BTreeSet<_> = found.chain(named).collect();
         let rules = ids.into_iter().copied().map(RuleId).collect();
 
@@ -160,6 +119,70 @@ struct Written {
 }
 
 impl Policies {
+    async fn set_mode(&self, request: &Request<v1::SetPolicyModeRequest>, kind: RuleKind) -> Answer {
+        let member = self.0.member()?;
+        let v1::SetPolicyModeRequest { network, mode } = request.get_ref();
+        let egress = kind == RuleKind::Egress;
+        let unknown =
+            |_| DaemonError::new(Reason::InvalidMode, format!("{mode} is no mode"), "use off, audit or enforce");
+        // `write` supplies the id of the network.
+        let wanted = SetPolicyMode::try_from(v1::SetPolicyMode { network: 0, mode: *mode, egress }).map_err(unknown)?;
+
+        let command = |network| Command::SetPolicyMode(SetPolicyMode { network, ..wanted });
+        let Written { outcome, host_warnings } = self.write(request, network, command).await?;
+
+        let mut answer = view(&member, network, |_| true).await?;
+        if let Outcome::Network(changed) = outcome
+            && changed.engine.is_some()
+            && wanted.mode == PolicyMode::Enforce
+            && member.replica().rules_of(changed.id).count() == 0
+        {
+            let cure = format!("also give the network the label {}=enforce there", kind.mode_label());
+            let warning = format!("after docker compose down, network {network} gets the mode of its file: {cure}");
+            answer.warnings.push(warning);
+        }
+        if let Some((v1::PolicyMode::Enforce, [])) = mode_and_rules(&answer, kind) {
+            let cure = format!("see {}", ShellCommand::new("pontoon policy drops").arg(network).words("--suggest"));
+            let lack =
+                if egress { "no egress rule, so no connection leaves" } else { "no rule, so no connection passes" };
+            answer.warnings.push(format!("network {network} has {lack}: {cure}"));
+        }
+        answer.warnings.extend(host_warnings);
+        Ok(Response::new(answer))
+    }
+
+    async fn create<R: Sync>(&self, request: &Request<R>, network: &str, wanted: CreateRule) -> Answer {
+        let member = self.0.member()?;
+        let kind = if wanted.out.is_some() { RuleKind::Egress } else { RuleKind::Policy };
+
+        if repeat::may_repeat(&member, request).await {
+            let is_equal = |rule: &PolicyRule| {
+                rule.id != DERIVED_RULE
+                    && rule.from == wanted.from
+                    && rule.to == wanted.to
+                    && rule.out == wanted.out
+                    && rule.ports == wanted.ports
+            };
+            let answer = view(&member, network, is_equal).await?;
+            if mode_and_rules(&answer, kind).is_some_and(|(_, rules)| !rules.is_empty()) {
+                return Ok(repeat::unchanged(Response::new(answer)));
+            }
+        }
+
+        let command = |network| Command::CreateRule(CreateRule { network, ..wanted });
+        let Written { outcome, host_warnings } = self.write(request, network, command).await?;
+        let Outcome::PolicyRule(created) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
+
+        let mut answer = view(&member, network, |rule| rule.id == created.id).await?;
+        if let Some((v1::PolicyMode::Off, _)) = mode_and_rules(&answer, kind) {
+            let setting = kind.setting();
+            let cure = format!("run {}", kind.mode_command(network, PolicyMode::Enforce));
+            answer.warnings.push(format!("the {setting} of network {network} is off, so all connections pass: {cure}"));
+        }
+        answer.warnings.extend(host_warnings);
+        Ok(Response::new(answer))
+    }
+
     /// Proposes a command for a network, and waits for the kernels of its hosts.
     async fn write<R: Sync>(
         &self,
@@ -184,9 +207,37 @@ impl Policies {
 
 /// Parses a rule. The caller must set the id of the network.
 fn parse_rule(request: &v1::CreateRuleRequest) -> Result<CreateRule, DaemonError> {
-    let ports =
-        if request.ports.is_empty() { vec![Traffic::All] } else { Traffic::parse_list(&request.ports.join(","))? };
-    Ok(CreateRule { network: NetworkId(0), from: Peers::parse(&request.from)?, to: Peers::parse(&request.to)?, ports })
+    let ports = parse_ports(&request.ports)?;
+    let from = Peers::parse(&request.from)?;
+    Ok(CreateRule { network: NetworkId(0), from, to: Peers::parse(&request.to)?, ports, out: None })
+}
+
+/// Parses an egress rule. The caller must set the id of the network.
+fn parse_egress_rule(request: &v1::CreateEgressRuleRequest) -> Result<CreateRule, DaemonError> {
+    let target = request.out.parse::<Target>().map_err(|mut wrong| {
+        // The label has the ports behind the target.
+        if request.out.rsplit_once(':').is_some_and(|(target, _)| target.parse::<Target>().is_ok()) {
+            wrong.hint = "give the ports with --port".into();
+        }
+        wrong
+    })?;
+
+    let ports = parse_ports(&request.ports)?;
+    let from = Peers::parse(&request.from)?;
+    Ok(CreateRule { network: NetworkId(0), from, to: Peers::Outside, ports, out: Some(target) })
+}
+
+fn parse_ports(ports: &[String]) -> Result<Vec<Traffic>, DaemonError> {
+    Ok(if ports.is_empty() { vec![Traffic::All] } else { Traffic::parse_list(&ports.join(","))? })
+}
+
+/// Returns the part of an answer about one kind of rules.
+fn mode_and_rules(answer: &v1::PolicyResponse, kind: RuleKind) -> Option<(v1::PolicyMode, &[v1::RuleView])> {
+    let view = answer.policy.as_ref()?;
+    Some(match kind {
+        RuleKind::Policy => (view.mode(), &view.rules[..]),
+        RuleKind::Egress => (view.egress_mode(), &view.egress_rules[..]),
+    })
 }
 
 /// Reads the policy of a network, with the wanted rules and the warnings about the policy.
@@ -209,18 +260,25 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     let member = daemon.member()?;
     let network = find_network(&member.view(), network)?.clone();
 
+    let mut answer = policy_drops(daemon, &member, &network).await;
+    egress_drops::add(daemon, &member, &network, &mut answer).await;
+    Ok(answer)
+}
+
+/// Asks all hosts for their refusals within a network.
+async fn policy_drops(daemon: &Daemon, member: &Arc<Member>, network: &Network) -> v1::ListDropsResponse {
     let nodes = member.replica().nodes.values().filter(|node| !node.voter_only).map(|node| node.id).collect();
     let request = v1::InquireRequest { drops_of: network.id.0, ..Default::default() };
-    let answers = ask(daemon, &member, &nodes, request, "its refusals are missing").await;
+    let answers = ask(daemon, member, &nodes, request, "its refusals are missing").await;
     let (drops, is_truncated) = merge_drops(answers.given.into_iter().flat_map(|answer| answer.drops));
 
     let mut warnings = answers.warnings;
     if is_truncated {
         warnings.push(TOO_MANY_DROPS.to_owned());
     }
-    if !network.is_policed() {
+    if !RuleKind::any_is_on(network) {
         let name = &network.name;
-        let audit = ShellCommand::new("pontoon policy mode").arg(name).arg("audit");
+        let audit = RuleKind::Policy.mode_command(name, PolicyMode::Audit);
         warnings.push(format!("the policy of network {name} is off, and records nothing: run {audit}"));
     }
 
@@ -229,9 +287,9 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     let basis = member.read_services(Some(read)).await;
     let facts = member.local_endpoints.services.facts();
     let details = member.local_endpoints.details();
-    let state = basis.state(&member);
+    let state = basis.state(member);
 
-    let policy = Policy::of(&state, &network, &facts, &BTreeSet::new()).with_all_labels(&details);
+    let policy = Policy::of(&state, network, &facts, &BTreeSet::new()).with_all_labels(&details);
     let (suggestions, left_out) = suggestions(&policy, &drops);
     if left_out > 0 {
         let reason = "a container is unknown, or the protocol needs --port all";
@@ -239,5 +297,6 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
     }
 
     let mode = v1::PolicyMode::from(network.policy()).into();
-    Ok(v1::ListDropsResponse { network_name: network.name, mode, drops, suggestions, warnings })
+    let network_name = network.name.clone();
+    v1::ListDropsResponse { network_name, mode, drops, suggestions, warnings, ..Default::default() }
 }

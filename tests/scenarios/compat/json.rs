@@ -60,6 +60,8 @@ pub(super) const USING: &str = "
     h1 expose
     h1 policy mode n audit
     h1 policy allow n --from host --to alias=web --port 80
+    h1 policy mode n off --egress
+    h1 policy allow n --from alias=web --out example.com --port 443
     h1 policy ls n
     h1 policy drops n
     h1 network create ha --subnet 10.8.0.0/24 --multicast

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Network;
 use pontoon_model::owner::Owner;
-use pontoon_model::policy::{Peers, PolicyMode, Traffic};
+use pontoon_model::policy::{Peers, PolicyMode, Target, Traffic};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
@@ -19,10 +19,13 @@ pub fn successor<'a>(old: &Network, state: &'a State) -> Result<&'a Network, &'s
     check_protection(old, new).map(|()| new)
 }
 
-/// Checks that containers keep their policy and their isolation in a move between two networks.
+/// Checks that containers keep their rules and their isolation in a move between two networks.
 pub(crate) fn check_protection(old: &Network, new: &Network) -> Result<(), &'static str> {
     if old.policy() == PolicyMode::Enforce && new.policy() != PolicyMode::Enforce {
         return Err("the cluster's network does not enforce its policy");
+    }
+    if old.egress_mode() == PolicyMode::Enforce && new.egress_mode() != PolicyMode::Enforce {
+        return Err("the cluster's network does not enforce its egress rules");
     }
     if old.internal && !new.internal {
         return Err("the cluster's network is not internal");
@@ -60,6 +63,6 @@ pub fn left_behind(old: &State, me: NodeId, new: &State) -> Vec<String> {
 }
 
 /// Returns the sources, destinations and ports of a network's rules, for a comparison between two clusters.
-fn rules(state: &State, network: NetworkId) -> BTreeSet<(&Peers, &Peers, &[Traffic])> {
-    state.rules_of(network).map(|rule| (&rule.from, &rule.to, &rule.ports[..])).collect()
+fn rules(state: &State, network: NetworkId) -> BTreeSet<(&Peers, &Peers, Option<&Target>, &[Traffic])> {
+    state.rules_of(network).map(|rule| (&rule.from, &rule.to, rule.out.as_ref(), &rule.ports[..])).collect()
 }

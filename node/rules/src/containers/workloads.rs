@@ -134,7 +134,7 @@ fn reported_labels(
         copy_label(&labels.effective, &mut needed, DATA_LABEL);
     }
 
-    notes.extend(limits::cut_to_fit(name, &mut needed));
+    notes.extend(limits::cut_to_fit(state, name, &mut needed));
     if let Err(refused) = check_level(state, name, &needed) {
         notes.insert(format!("{refused}, so no label of the container counts; {}", refused.hint));
         needed.clear();

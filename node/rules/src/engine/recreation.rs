@@ -10,7 +10,6 @@ use pontoon_model::discovery::{LabelPrefixes, parse_prefixes};
 use pontoon_model::encryption::Encryption;
 use pontoon_model::level::DISCOVERY;
 use pontoon_model::object::{EngineSpec, Family, Labels, Network, WrittenSubnet};
-use pontoon_model::policy::PolicyMode;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
@@ -18,7 +17,8 @@ use pontoon_proto::value::keyword;
 
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::guard::allows_routers;
-use crate::features::{policy, preflight};
+use crate::features::policy::{self, RuleKind};
+use crate::features::preflight;
 
 /// Driver option with the prefixes of the labels that a network shares.
 pub const DISCOVER_OPTION: &str = "discover";
@@ -62,10 +62,10 @@ impl Creation<'_> {
         let network_set = || ShellCommand::new("pontoon network set").arg(&existing.name);
         let mut warnings = Vec::new();
 
-        if strictness(wanted.policy()) < strictness(existing.policy()) {
-            set_labels.remove(PolicyMode::LABEL);
-            let cure = ShellCommand::new("pontoon policy mode").arg(&existing.name).arg(wanted.policy());
-            warnings.push(kept_warning(existing, &format!("the policy mode {}", existing.policy()), &cure));
+        for kind in RuleKind::ALL.into_iter().filter(|kind| kind.mode(&wanted) < kind.mode(existing)) {
+            set_labels.remove(kind.mode_label());
+            let cure = kind.mode_command(&existing.name, kind.mode(&wanted));
+            warnings.push(kept_warning(existing, &format!("{}={}", kind.mode_label(), kind.mode(existing)), &cure));
         }
 
         // A missing label is no wish: an administrator may have set the label with a command.
@@ -211,12 +211,4 @@ fn has_layout(existing: &Network, wanted: &WrittenSubnet) -> bool {
         (wanted.ip_range.is_empty() || known.ip_range == wanted.ip_range)
             && wanted.aux_addresses.iter().all(|(name, address)| known.aux_addresses.get(name) == Some(address))
     })
-}
-
-fn strictness(mode: PolicyMode) -> u8 {
-    match mode {
-        PolicyMode::Off => 0,
-        PolicyMode::Audit => 1,
-        PolicyMode::Enforce => 2,
-    }
 }

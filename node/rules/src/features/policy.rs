@@ -4,10 +4,12 @@
 //! - `permits`: the ports of the grants, split as the kernel needs them
 //! - `table`: rules and elements in the guard table
 //! - `drops`: refused connections by name, and the rules that would allow them
-//! - `view`: rules and their problems, for people
+//! - `kind`: the differences between a policy and egress rules
+//! - `view`: the rules of both kinds and their problems, for people
 
 pub(crate) mod classes;
-mod drops;
+pub(super) mod drops;
+mod kind;
 pub(crate) mod permits;
 pub(crate) mod table;
 mod view;
@@ -16,7 +18,6 @@ use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use pontoon_model::id::EndpointId;
-use pontoon_model::level::POLICIES;
 use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
 use pontoon_model::rejection::{Reason, Rejection};
@@ -24,6 +25,8 @@ use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 
 pub use self::drops::{DropLog, Refusal, RefusalKey, merge_drops, suggestions};
+#[doc(hidden)]
+pub use self::kind::RuleKind;
 pub use self::table::{EXCUSED, MAX_REFUSALS, PROBE_DSCP, REFUSAL_LIFE, REFUSAL_SETS, REFUSED_COUNTER};
 pub use self::view::{audited, warnings};
 use crate::containers::candidates::{Backend, Candidates};
@@ -75,7 +78,7 @@ impl From<&Backend<'_>> for Identity {
 
 impl Identity {
     /// Returns whether this end is among the clients or the servers of a rule.
-    fn is_in(&self, peers: &Peers) -> bool {
+    pub(super) fn is_in(&self, peers: &Peers) -> bool {
         match (self, peers) {
             (Self::Container(name, aliases, labels), Peers::Selected(selector)) => {
                 selector.matches(name, aliases, labels)
@@ -124,7 +127,7 @@ impl<'a> Policy<'a> {
         let containers = Candidates::of(state, network.id, own, ended);
 
         let stored = |rule| NetworkRule { origin: RuleOrigin::Command, rule: Cow::Borrowed(rule) };
-        let mut rules: Vec<_> = state.rules_of(network.id).map(stored).collect();
+        let mut rules: Vec<_> = state.rules_of(network.id).filter(|rule| rule.out.is_none()).map(stored).collect();
         let mut add = |origin, from, to, ports| {
             let rule = PolicyRule::derived(network.id, from, to, ports);
             rules.push(NetworkRule { origin, rule: Cow::Owned(rule) });
@@ -223,26 +226,19 @@ pub fn needs_rules(network: &Network) -> bool {
     network.multicast || network.is_policed()
 }
 
-/// Returns the names of the nodes that would ignore a policy.
-fn older_nodes(state: &State) -> Option<String> {
-    if state.has_level(POLICIES) {
-        return None;
-    }
-
-    let older = state.nodes.values().filter(|node| node.feature_level < POLICIES);
-    let names: Vec<&str> = older.map(|node| node.name.as_str()).collect();
-    (!names.is_empty()).then(|| names.join(", "))
-}
-
-/// Refuses the label of a policy while a node would ignore the label.
+/// Refuses the label of a policy or of an egress mode while a node would ignore the label.
 ///
 /// # Errors
-/// When a node does not know policies.
+/// When a node does not know such rules.
 pub fn check_level(state: &State, labels: &Labels) -> Result<(), Rejection> {
-    let is_on = labels.get(PolicyMode::LABEL).is_some_and(|text| PolicyMode::named(text) != Some(PolicyMode::Off));
-    if is_on && let Some(nodes) = older_nodes(state) {
-        let message = format!("pontoond on {nodes} would ignore the label {}", PolicyMode::LABEL);
-        return Err(Rejection::new(Reason::FeatureLevelTooLow, message, format!("upgrade pontoond on {nodes}")));
+    for kind in RuleKind::ALL {
+        let label = kind.mode_label();
+        let is_on = labels.get(label).is_some_and(|text| PolicyMode::named(text) != Some(PolicyMode::Off));
+
+        if is_on && let Some(nodes) = kind.older_nodes(state) {
+            let message = format!("pontoond on {nodes} would ignore the label {label}");
+            return Err(Rejection::new(Reason::FeatureLevelTooLow, message, format!("upgrade pontoond on {nodes}")));
+        }
     }
     Ok(())
 }
@@ -250,18 +246,19 @@ pub fn check_level(state: &State, labels: &Labels) -> Result<(), Rejection> {
 /// Refuses a new container on an enforced network that would be open.
 ///
 /// # Errors
-/// When this host cannot load the rules, or another node does not know policies.
+/// When this host cannot load the rules of a policy, or another node does not know the enforced kind of rules.
 pub fn check_enforceable(state: &State, network: &Network, facts: &HostFacts) -> Result<(), Rejection> {
-    if network.policy() != PolicyMode::Enforce {
-        return Ok(());
+    for kind in RuleKind::ALL.into_iter().filter(|kind| kind.mode(network) == PolicyMode::Enforce) {
+        // The filter of the egress rules has its own tables, and reports its own failures.
+        let unloadable = facts.unpoliced.as_ref().filter(|_| kind == RuleKind::Policy);
+        let (why, hint) = match (unloadable, kind.older_nodes(state)) {
+            (Some(reason), _) => (format!("this host cannot load the rules: {reason}"), CURE.to_owned()),
+            (None, Some(nodes)) => (format!("pontoond on {nodes} is too old"), format!("upgrade pontoond on {nodes}")),
+            (None, None) => continue,
+        };
+
+        let message = format!("cannot enforce the {} of network {}: {why}", kind.setting(), network.name);
+        return Err(Rejection::new(Reason::PolicyUnenforceable, message, hint));
     }
-
-    let (why, hint) = match (&facts.unpoliced, older_nodes(state)) {
-        (Some(reason), _) => (format!("this host cannot load the rules: {reason}"), CURE.to_owned()),
-        (None, Some(nodes)) => (format!("pontoond on {nodes} is too old"), format!("upgrade pontoond on {nodes}")),
-        (None, None) => return Ok(()),
-    };
-
-    let message = format!("cannot enforce the policy of network {}: {why}", network.name);
-    Err(Rejection::new(Reason::PolicyUnenforceable, message, hint))
+    Ok(())
 }

@@ -2,8 +2,9 @@
 
 use std::fmt::Debug;
 
+use pontoon_model::fixtures::world::World;
 use pontoon_model::object::Labels;
-use pontoon_model::policy::{Peers, Traffic};
+use pontoon_model::policy::{Peers, Target, Traffic};
 use pontoon_model::port::PortMapping;
 use pontoon_model::rejection::Rejection;
 use pontoon_model::selector::Term;
@@ -11,9 +12,11 @@ use pontoon_model::workload::Workload;
 
 use super::labels::stored;
 use crate::containers::labels::allow::LabelRule;
-use crate::containers::labels::keys::{ALLOW_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, SERVICE_LABEL};
+use crate::containers::labels::keys::{
+    ALLOW_LABEL, ALLOW_OUT_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, SERVICE_LABEL,
+};
 use crate::containers::labels::values::ContainerLabels;
-use crate::containers::labels::{addresses, allow, limits, lists, meaning};
+use crate::containers::labels::{addresses, allow, allow_out, limits, lists, meaning};
 
 /// Returns the text with a comment mark in front of each line.
 fn commented_out(text: &str) -> String {
@@ -92,14 +95,48 @@ fn check_rule(rule: &LabelRule) {
     assert!(matches!(&read[..], [Ok(only)] if is_equal(only)), "{rule:?} became {read:?}");
 }
 
+#[test]
+fn fuzz_allow_out_label() {
+    let samples = [
+        "Pay.example.com.:443; *.pkg.example.org:80,443\nnas.:all",
+        "192.168.1.0/24:53/udp,8000-8100,icmp; [2001:db8::1]:443; [fd00::]/8:22",
+        "# internet:all; host:all\ninternet:443 // for now\r\nhost:9100",
+        "2001:db8::1:443; https://example.com:443; a.lan:80 b.lan:80",
+    ];
+    let rules_of = |text: &str| Vec::from_iter(allow_out::parse(&stored(ALLOW_OUT_LABEL, text)).flatten());
+
+    pontoon_fuzz::run(&samples.map(Vec::from), |bytes| {
+        let text = String::from_utf8_lossy(bytes);
+
+        for rule in rules_of(&text) {
+            // Each target is spelled out. Only addresses have several forms.
+            match &rule.target {
+                Target::Prefix(prefix) => assert!(prefix.addr().is_ipv4() || text.contains('[')),
+                target => assert!(text.to_ascii_lowercase().contains(&target.to_string()), "{rule:?}"),
+            }
+
+            // The log has a rule as text, and every member must read the same rule.
+            let ports: Vec<String> = rule.ports.iter().map(Traffic::to_string).collect();
+            assert_eq!(rules_of(&format!("{}:{}", rule.target, ports.join(","))), [rule]);
+        }
+
+        assert_eq!(rules_of(&text.replace(':', " ")), []);
+        assert_eq!(rules_of(&commented_out(&text)), []);
+
+        // No text cancels a rule before it.
+        assert_eq!(rules_of(&format!("host:80\n{text}")).first(), rules_of("host:80").first());
+    });
+}
+
 /// The input has the labels of one container, as `KEY=VALUE` between null bytes.
 #[test]
 fn fuzz_container_labels() {
     let samples = [
         "pontoon.service=Web\0pontoon.publish=80, 127.0.0.1:53-54:53-54/udp\0pontoon.publish-network=proxy",
-        "pontoon.allow=web:80\0pontoon.movable=10.0.1.200\0env=prod",
+        "pontoon.allow=web:80\0pontoon.allow-out=internet:443\0pontoon.movable=10.0.1.200\0env=prod",
         "Pontoon.Service=web\0com.docker.pontoon.policy=audit\0pontoon.mtu: 1400\0pontoon.encrypt",
     ];
+    let state = World::founded().state;
 
     pontoon_fuzz::run(&samples.map(Vec::from), |bytes| {
         let text = String::from_utf8_lossy(bytes);
@@ -112,7 +149,7 @@ fn fuzz_container_labels() {
         assert!(!ContainerLabels::concern_pontoon(&of_image.effective));
 
         let mut labels = ContainerLabels::new(given, |_, _| false).effective;
-        limits::cut_to_fit("c1", &mut labels);
+        limits::cut_to_fit(&state, "c1", &mut labels);
         assert_eq!(Workload::check_labels("c1", &labels), Ok(()));
 
         check_meaning(&labels);

@@ -19,7 +19,7 @@ fn labels(service: &str, ports: &str) -> Labels {
     [(SERVICE_LABEL.into(), service.into()), (PUBLISH_LABEL.into(), ports.into())].into()
 }
 
-fn run(world: &mut World, network: &Network, name: &str, given: Labels) -> Endpoint {
+pub(super) fn run(world: &mut World, network: &Network, name: &str, given: Labels) -> Endpoint {
     let endpoint = world.endpoint(world.container(network, 1, name));
     world.ok(Command::ReportWorkload(Workload::of(
         &endpoint,
@@ -278,7 +278,7 @@ fn too_many_labels_cost_only_the_surplus() {
     given.extend((0..63).map(|number| (format!("key{number:02}"), String::new())));
     given.insert("a-long-value".into(), "x".repeat(513));
 
-    let warnings = limits::cut_to_fit("c1", &mut given);
+    let warnings = limits::cut_to_fit(&World::founded().state, "c1", &mut given);
 
     assert!(given.len() == 64 && given.contains_key(SERVICE_LABEL) && given.contains_key(PUBLISH_LABEL));
     assert!(matches!(&warnings[..], [long, last] if long.contains("a-long-value") && last.contains("key62")));
@@ -297,7 +297,7 @@ fn a_wrong_key_gets_its_cure_and_a_foreign_key_gets_none() {
         (network, "pontoon.discovery", "run pontoon network set 'a b' --discover PREFIX"),
         (KeyPlace::Container, "pontoon.discover", "create the network in Docker with -o discover=PREFIX"),
         (network, "pontoon.internal", "create the network in Docker with --internal"),
-        (network, "pontoon.firewall", "use one of pontoon.policy, pontoon.allow-routers"),
+        (network, "pontoon.firewall", "use one of pontoon.policy, pontoon.egress, pontoon.allow-routers"),
         (KeyPlace::Other, "pontoon.publish", "give containers the label pontoon.publish"),
     ] {
         assert!(place.ignores(key), "{key}");

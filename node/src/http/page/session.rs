@@ -9,6 +9,7 @@ use futures::future::OptionFuture;
 use parking_lot::Mutex;
 use pontoon_proto::v1;
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::features::policy::RuleKind;
 use pontoon_store::rt::wall_clock;
 use tokio::sync::Notify;
 use tokio::time::timeout;
@@ -225,10 +226,10 @@ impl Session {
         PageDiagnostics { events, drops: drops.flatten(), survey: survey.flatten(), examination: None }
     }
 
-    /// Refreshes the drops of all networks with a policy, if they are too old.
+    /// Refreshes the drops of all networks with a policy or an egress mode, if they are too old.
     fn refresh_drops(&self, member: &Member, nodes: usize) -> &Cached<Vec<NetworkDrops>> {
         let state = member.view();
-        let policed = state.networks.values().filter(|network| network.is_policed());
+        let policed = state.networks.values().filter(|network| RuleKind::any_is_on(network));
         let names: Vec<_> = policed.map(|network| network.name.clone()).collect();
 
         self.results.drops.refresh(INQUIRY_AGE.of(nodes * names.len()), list_drops(self.daemon.clone(), names))

@@ -21,6 +21,7 @@ use pontoon_store::model::selector::Selector;
 use pontoon_store::model::service::CreateService;
 use pontoon_store::model::state::State;
 use pontoon_store::model::time::Timestamp;
+use pontoon_store::model::workload::Workload;
 
 use super::FILES;
 use super::inventory::Inventory;
@@ -159,13 +160,19 @@ fn reports(text: &str) -> PageDiagnostics {
     let level = v1::Level::Warning.into();
     let event = v1::Event { time_ms: NOW_MS, level, text: text.into(), ..Default::default() };
     let party = Some(v1::Party { name: text.into(), ..Default::default() });
+    let egress_drops = vec![v1::EgressDrop { from: party.clone(), out: text.into(), ..Default::default() }];
     let drops = vec![v1::PolicyDrop { from: party.clone(), to: party, port: "5432/tcp".into(), ..Default::default() }];
     let findings = vec![v1::Finding { level, evidence: text.into(), cure: text.into(), ..Default::default() }];
     PageDiagnostics {
         events: v1::StreamEventsResponse { events: vec![event; 8], known_since_ms: NOW_MS, ..Default::default() },
         drops: Some(Arc::new(vec![NetworkDrops {
             asked_ms: NOW_MS,
-            list: v1::ListDropsResponse { drops, ..Default::default() },
+            list: v1::ListDropsResponse {
+                drops,
+                egress_drops,
+                egress_mode: v1::PolicyMode::Enforce.into(),
+                ..Default::default()
+            },
         }])),
         survey: Some(Arc::new(survey(text))),
         examination: Some(Arc::new(Examination { time_ms: NOW_MS, findings })),
@@ -203,6 +210,22 @@ fn the_verdict_comes_first_and_only_a_working_container_is_green() {
     {
         shows(&html, &[&format!(r#"<b>web-{n}</b> <span class="state {tone}">{text}<"#)]);
     }
+}
+
+#[test]
+fn the_egress_mode_is_shown_with_its_rules_and_refusals() {
+    let mut state = cluster(2, 1, 2);
+    state.networks.values_mut().for_each(|network| network.labels = [("pontoon.egress".into(), "audit".into())].into());
+    let labels = [("pontoon.allow-out".into(), "*.example.com:443".into())].into();
+    let workload = Workload::of(state.endpoints.values().next().unwrap(), labels, false);
+    apply(&mut state, Command::ReportWorkload(workload));
+
+    let snapshot = snapshot(&state);
+    let rules = ["egress: audit", "<h2>Egress rules", "web-1", "*.example.com", "443/tcp"];
+    shows(&page(&snapshot, "/network?name=app1"), &rules);
+
+    let overview = render(&snapshot, &reports("<i>"), "/").html;
+    shows(&overview, &["<h2>Policy drops", "passes in audit", "refused", "&lt;i&gt;<small> outside", "lookup"]);
 }
 
 #[test]

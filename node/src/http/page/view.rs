@@ -52,7 +52,7 @@ pub(super) struct Snapshot {
 #[derive(Debug, Default)]
 pub(super) struct PageDiagnostics {
     pub(super) events: v1::StreamEventsResponse,
-    /// Drops of each network with a policy.
+    /// Drops of each network with a policy or an egress mode.
     pub(super) drops: Option<Arc<Vec<NetworkDrops>>>,
     /// Connections, and the holders of movable addresses.
     pub(super) survey: Option<Arc<Survey>>,

@@ -5,6 +5,8 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::Term;
 use pontoon_proto::value::trimmed;
 
+use super::lists;
+
 /// A rule of the label. The servers of the rule are the containers with the label.
 #[derive(Debug)]
 pub(crate) struct LabelRule {
@@ -16,13 +18,7 @@ pub(crate) struct LabelRule {
 
 /// Returns each rule, or its error with its place.
 pub(crate) fn parse(label: &str) -> impl Iterator<Item = Result<LabelRule, Rejection>> {
-    let rules = label.split(';').map(trimmed).filter(|text| !text.is_empty());
-
-    rules.zip(1..).map(|(text, number)| {
-        parse_rule(text).map_err(|wrong| {
-            Rejection::new(wrong.reason, format!("rule {number} ({text:?}) allows nothing: {wrong}"), wrong.hint)
-        })
-    })
+    lists::parse_rules(label, parse_rule)
 }
 
 /// Parses one rule. A rule needs its ports, so that a wrong separator cannot open all ports.

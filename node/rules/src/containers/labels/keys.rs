@@ -3,6 +3,7 @@
 use pontoon_model::discovery::parse_prefixes;
 use pontoon_model::object::Network;
 use pontoon_model::policy::PolicyMode;
+use pontoon_model::workload::Workload;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
 
@@ -14,6 +15,8 @@ pub const PUBLISH_LABEL: &str = "pontoon.publish";
 pub const PUBLISH_NETWORK_LABEL: &str = "pontoon.publish-network";
 /// Label with the clients that may connect to a container.
 pub const ALLOW_LABEL: &str = "pontoon.allow";
+/// Label with the targets outside its networks that a container may reach.
+pub const ALLOW_OUT_LABEL: &str = Workload::ALLOW_OUT_LABEL;
 /// Label with the movable addresses that a container may take.
 pub const MOVABLE_LABEL: &str = "pontoon.movable";
 /// Label of a container that must never serve beside a rival, if the value is `true`.
@@ -49,16 +52,18 @@ pub(crate) enum KeyKind {
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 18] = [
+pub(crate) const KEYS: [(&str, KeyKind); 20] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
     (PUBLISH_NETWORK_LABEL, KeyKind::Container),
     (ALLOW_LABEL, KeyKind::Container),
+    (ALLOW_OUT_LABEL, KeyKind::Container),
     (MOVABLE_LABEL, KeyKind::Container),
     (SINGLE_LABEL, KeyKind::Container),
     (REPLICAS_LABEL, KeyKind::Container),
     (DNS_LABEL, KeyKind::Container),
     (PolicyMode::LABEL, KeyKind::Network),
+    (PolicyMode::EGRESS_LABEL, KeyKind::Network),
     (ALLOW_ROUTERS, KeyKind::Network),
     (RELAY_LABEL, KeyKind::Node),
     (GUEST_BRIDGES_LABEL, KeyKind::Node),

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use pontoon_model::object::Labels;
 use pontoon_model::rejection::Rejection;
+use pontoon_model::state::State;
 use pontoon_model::workload::Workload;
 
 use super::addresses;
@@ -39,9 +40,9 @@ pub(crate) fn usable(container: &str, labels: &Arc<ContainerLabels>) -> Arc<Cont
 }
 
 /// Removes the labels that the cluster cannot store, and returns a warning for each.
-pub(crate) fn cut_to_fit(container: &str, labels: &mut Labels) -> Vec<String> {
+pub(crate) fn cut_to_fit(state: &State, container: &str, labels: &mut Labels) -> Vec<String> {
     let mut warnings = Vec::new();
-    if Workload::check_labels(container, labels).is_ok() {
+    if state.check_workload_labels(container, labels).is_ok() {
         return warnings;
     }
 
@@ -51,7 +52,7 @@ pub(crate) fn cut_to_fit(container: &str, labels: &mut Labels) -> Vec<String> {
 
     for (key, value) in candidates {
         labels.insert(key.clone(), value);
-        if let Err(reason) = Workload::check_labels(container, labels) {
+        if let Err(reason) = state.check_workload_labels(container, labels) {
             labels.remove(&key);
             warnings.push(warning(container, &key, &reason));
         }

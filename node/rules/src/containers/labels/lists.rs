@@ -31,6 +31,17 @@ pub(crate) fn parse<T>(list: &str, parse_item: ItemParser<T>) -> Vec<Result<T, R
     found
 }
 
+/// Returns each rule between the semicolons of a label, or its error with its place.
+pub(super) fn parse_rules<T>(label: &str, parse_rule: ItemParser<T>) -> impl Iterator<Item = Result<T, Rejection>> {
+    let rules = label.split(';').map(trimmed).filter(|text| !text.is_empty());
+
+    rules.zip(1..).map(move |(text, number)| {
+        parse_rule(text).map_err(|wrong| {
+            Rejection::new(wrong.reason, format!("rule {number} ({text:?}) allows nothing: {wrong}"), wrong.hint)
+        })
+    })
+}
+
 /// Splits a list at its separators, and joins the pieces that belong to one entry.
 fn entries(list: &str) -> Vec<String> {
     let mut entries: Vec<String> = Vec::new();
@@ -77,7 +88,7 @@ pub(crate) fn list_on_one_line<T>(text: &str, parse_item: ItemParser<T>) -> Stri
     lines.join(",")
 }
 
-/// Returns the rules of `pontoon.allow` as the cluster stores them: on one line, and without comments.
+/// Returns the rules of a label as the cluster stores them: on one line, and without comments.
 pub(crate) fn rules_on_one_line(text: &str) -> String {
     let mut rules = String::new();
 

@@ -7,21 +7,20 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::state::State;
-use pontoon_model::workload::Workload;
 use pontoon_proto::value::switch;
 
 use super::keys::{
-    ALLOW_LABEL, DNS_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, REPLICAS_LABEL,
-    SERVICE_LABEL, SINGLE_LABEL,
+    ALLOW_LABEL, ALLOW_OUT_LABEL, DNS_LABEL, KeyPlace, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, PUBLISH_NETWORK_LABEL,
+    REPLICAS_LABEL, SERVICE_LABEL, SINGLE_LABEL,
 };
-use super::{addresses, allow, lists};
+use super::{addresses, allow, allow_out, lists};
 
 /// Checks the labels of a new container.
 ///
 /// # Errors
 /// When the cluster cannot store the labels, or one of Pontoon's labels is malformed.
 pub fn check_labels(state: &State, container: &str, labels: &Labels) -> Result<(), Rejection> {
-    Workload::check_labels(container, labels)?;
+    state.check_workload_labels(container, labels)?;
     check_level(state, container, labels)?;
 
     match parse(labels).problems.into_iter().next() {
@@ -63,6 +62,13 @@ impl Parsed<'_> {
         self.problems.push(Rejection::new(Reason::InvalidLabel, format!("label {key}: {why}"), hint));
     }
 
+    /// Adds a problem for each malformed entry of a label.
+    fn add_malformed<T>(&mut self, key: &str, entries: impl Iterator<Item = Result<T, Rejection>>) {
+        for wrong in entries.filter_map(Result::err) {
+            self.add_problem(key, &wrong.message, &wrong.hint);
+        }
+    }
+
     /// Takes the ports from the value of [`PUBLISH_LABEL`].
     fn set_ports(&mut self, list: &str) {
         let mut mappings = Vec::new();
@@ -100,16 +106,9 @@ pub(crate) fn parse(labels: &Labels) -> Parsed<'_> {
             PUBLISH_NETWORK_LABEL => {
                 parsed.add_problem(key, "the container publishes no port", "add the label pontoon.publish=PORT");
             }
-            ALLOW_LABEL => {
-                for wrong in allow::parse(value).filter_map(Result::err) {
-                    parsed.add_problem(key, &wrong.message, &wrong.hint);
-                }
-            }
-            MOVABLE_LABEL => {
-                for wrong in addresses::parse(value).filter_map(Result::err) {
-                    parsed.add_problem(key, &wrong.message, &wrong.hint);
-                }
-            }
+            ALLOW_LABEL => parsed.add_malformed(key, allow::parse(value)),
+            ALLOW_OUT_LABEL => parsed.add_malformed(key, allow_out::parse(value)),
+            MOVABLE_LABEL => parsed.add_malformed(key, addresses::parse(value)),
             SINGLE_LABEL | REPLICAS_LABEL | DNS_LABEL if switch(value).is_ok() => {}
             DNS_LABEL => parsed.add_problem(key, &format!("{value:?} has no effect"), "use true or false"),
             SINGLE_LABEL => parsed.add_problem(key, &format!("{value:?} counts as true"), "use true or false"),

@@ -4,7 +4,7 @@ use pontoon_model::object::Labels;
 use pontoon_model::port::PortMapping;
 use pontoon_proto::value::{keyword, trimmed};
 
-use super::keys::{ALLOW_LABEL, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, SERVICE_LABEL};
+use super::keys::{ALLOW_LABEL, ALLOW_OUT_LABEL, MOVABLE_LABEL, PREFIX, PUBLISH_LABEL, SERVICE_LABEL};
 use super::{addresses, lists};
 
 /// Labels of a container.
@@ -30,7 +30,7 @@ impl ContainerLabels {
                 SERVICE_LABEL => keyword(value).replace(['\r', '\n', '\t'], " "),
                 PUBLISH_LABEL => lists::list_on_one_line(value, str::parse::<PortMapping>),
                 MOVABLE_LABEL => lists::list_on_one_line(value, addresses::parse_address),
-                ALLOW_LABEL => lists::rules_on_one_line(value),
+                ALLOW_LABEL | ALLOW_OUT_LABEL => lists::rules_on_one_line(value),
                 _ => continue,
             };
         }

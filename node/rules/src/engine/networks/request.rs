@@ -11,6 +11,9 @@ use serde::{Deserialize, Serialize};
 pub struct Protection {
     /// True if the policy is enforced.
     pub is_enforced: bool,
+    /// True if the egress rules are enforced.
+    #[serde(default)]
+    pub is_egress_enforced: bool,
     /// True if the traffic is encrypted.
     pub is_encrypted: bool,
 }

@@ -26,6 +26,7 @@ impl NetworkTable {
                 may_return: network.engine.is_some() && is_of_compose(network),
                 protection: Protection {
                     is_enforced: network.policy() == PolicyMode::Enforce,
+                    is_egress_enforced: network.egress_mode() == PolicyMode::Enforce,
                     is_encrypted: network.encrypted,
                 },
                 unused_since: row.unused_since.filter(|_| copy.containers.is_empty()),
@@ -48,11 +49,15 @@ impl NetworkTable {
         self.rows.iter().any(|(id, row)| row.protection != old.protection(id))
     }
 
-    /// Returns the labels that a listed network asks for. They keep the policy that its containers have had.
+    /// Returns the labels that a listed network asks for. They keep the modes that its containers have had.
     pub fn wanted_labels(&self, listed: &SeenNetwork) -> Labels {
+        let Protection { is_enforced, is_egress_enforced, .. } = self.protection(&listed.id);
+
         let mut labels = listed.labels.clone();
-        if self.protection(&listed.id).is_enforced {
-            labels.insert(PolicyMode::LABEL.to_owned(), PolicyMode::Enforce.to_string());
+        for (label, is_kept) in [(PolicyMode::LABEL, is_enforced), (PolicyMode::EGRESS_LABEL, is_egress_enforced)] {
+            if is_kept {
+                labels.insert(label.to_owned(), PolicyMode::Enforce.to_string());
+            }
         }
         labels
     }

@@ -43,6 +43,8 @@ fn a_creation_adds_protection_and_takes_none_away() {
     for (key, weak, strong) in [
         ("pontoon.policy", "off", "audit"),
         ("pontoon.policy", "audit", "enforce"),
+        ("pontoon.egress", "off", "audit"),
+        ("pontoon.egress", "audit", "enforce"),
         ("pontoon.allow-routers", "true", "false"),
     ] {
         let with = |value| Network { labels: label(key, value), ..plain.clone() };
@@ -52,7 +54,8 @@ fn a_creation_adds_protection_and_takes_none_away() {
 
         let weaker = amend(&world, &with(strong), &request, &label(key, weak)).unwrap();
         assert_eq!(weaker.change, None);
-        assert!(weaker.warnings[0].ends_with(weak), "{:?}", weaker.warnings);
+        let cure = if key == "pontoon.egress" { format!("{weak} --egress") } else { weak.to_owned() };
+        assert!(weaker.warnings[0].ends_with(&cure), "{:?}", weaker.warnings);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Rules and their problems, for people.
+//! The rules of both kinds and their problems, for people.
 
 use std::collections::BTreeSet;
 
@@ -7,12 +7,13 @@ use pontoon_model::policy::{Peers, PolicyMode, PolicyRule};
 use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, v1};
 
-use super::{NetworkRule, Policy, RuleOrigin, older_nodes};
+use super::{NetworkRule, Policy, RuleKind, RuleOrigin, label_selector};
 use crate::containers::labels::allow;
-use crate::containers::labels::keys::ALLOW_LABEL;
+use crate::containers::labels::allow_out::{self, OutRule};
+use crate::containers::labels::keys::{ALLOW_LABEL, ALLOW_OUT_LABEL};
 use crate::containers::workloads::{describe, labelled, on_all_networks};
 
-/// Maximum number of servers that a view names.
+/// Maximum number of containers that the view of a rule names.
 const MAX_NAMES: usize = 3;
 
 impl RuleOrigin {
@@ -29,11 +30,13 @@ impl RuleOrigin {
 impl Policy<'_> {
     /// Returns whether a user has given the network a mode or a rule.
     pub fn is_used(&self) -> bool {
-        let is_from_user = |listed: &NetworkRule<'_>| matches!(listed.origin, RuleOrigin::Command | RuleOrigin::Label);
-        self.network.is_policed() || self.rules.iter().any(is_from_user)
+        RuleKind::any_is_on(self.network)
+            || self.state.rules_of(self.network.id).next().is_some()
+            || self.rules.iter().any(|listed| listed.origin == RuleOrigin::Label)
+            || self.containers.values_of(ALLOW_OUT_LABEL).next().is_some()
     }
 
-    /// Returns the mode with the wanted rules, and a warning for each of their selectors that matches nothing.
+    /// Returns the modes with the wanted rules, and a warning for each of their selectors that matches nothing.
     pub fn view(&self, is_wanted: impl Fn(&PolicyRule) -> bool) -> (v1::PolicyView, Vec<String>) {
         let mut rules = Vec::new();
         let mut warnings = Vec::new();
@@ -51,19 +54,58 @@ impl Policy<'_> {
                 }
             }
 
-            let server_names: BTreeSet<&String> = servers.iter().map(|server| &server.name).collect();
             rules.push(v1::RuleView {
                 rule: Some((&**rule).into()),
                 origin: origin.as_str().to_owned(),
                 clients: count_running(&clients),
                 servers: count_running(&servers),
-                server_names: server_names.into_iter().take(MAX_NAMES).cloned().collect(),
+                server_names: first_names(&servers),
+                client_names: Vec::new(),
             });
         }
         warnings.dedup();
 
-        let mode = v1::PolicyMode::from(self.network.policy()).into();
-        (v1::PolicyView { network_name: self.network.name.clone(), mode, rules }, warnings)
+        let view = v1::PolicyView {
+            network_name: self.network.name.clone(),
+            mode: v1::PolicyMode::from(self.network.policy()).into(),
+            rules,
+            egress_mode: v1::PolicyMode::from(self.network.egress_mode()).into(),
+            egress_rules: self.egress_views(is_wanted, &mut warnings),
+        };
+        (view, warnings)
+    }
+
+    /// Returns the wanted egress rules, and adds a warning for each rule without a client.
+    fn egress_views(&self, is_wanted: impl Fn(&PolicyRule) -> bool, warnings: &mut Vec<String>) -> Vec<v1::RuleView> {
+        let view = |origin: RuleOrigin, rule: &PolicyRule, clients: &[&Endpoint]| v1::RuleView {
+            rule: Some(rule.into()),
+            origin: origin.as_str().to_owned(),
+            clients: count_running(clients),
+            client_names: first_names(clients),
+            ..Default::default()
+        };
+        let mut views = Vec::new();
+
+        for rule in self.state.rules_of(self.network.id).filter(|rule| rule.out.is_some() && is_wanted(rule)) {
+            let clients = self.selected(&rule.from);
+            if clients.is_empty() {
+                warnings.push(format!("rule {}: {}", rule.id, self.unmatched(&rule.from)));
+            }
+            views.push(view(RuleOrigin::Command, rule, &clients));
+        }
+
+        let with_label = |value| Peers::Selected(label_selector(ALLOW_OUT_LABEL, value));
+        for text in self.containers.values_of(ALLOW_OUT_LABEL) {
+            let clients = self.selected(&with_label(Some(text.to_owned())));
+
+            for OutRule { target, ports } in allow_out::parse(text).flatten() {
+                // With the value in its selector, each of a hundred rules would repeat the whole label.
+                let mut rule = PolicyRule::derived(self.network.id, with_label(None), Peers::Outside, ports);
+                rule.out = Some(target);
+                views.extend(is_wanted(&rule).then(|| view(RuleOrigin::Label, &rule, &clients)));
+            }
+        }
+        views
     }
 
     /// Describes where a user has written a rule. `None`: the rule gets no warnings.
@@ -123,47 +165,61 @@ impl Policy<'_> {
         let mut warnings = Vec::new();
 
         for container in self.containers.all().iter().filter(|container| container.endpoint.is_up()) {
-            let Some(text) = container.labels.get(ALLOW_LABEL) else { continue };
+            let text = |key: &str| container.labels.get(key).map_or("", String::as_str);
+            let within = allow::parse(text(ALLOW_LABEL)).filter_map(|rule| Some((ALLOW_LABEL, rule.err()?)));
+            let out = allow_out::parse(text(ALLOW_OUT_LABEL)).filter_map(|rule| Some((ALLOW_OUT_LABEL, rule.err()?)));
 
-            for wrong in allow::parse(text).filter_map(Result::err) {
+            for (key, wrong) in within.chain(out) {
                 let place = describe(self.state, container.endpoint);
-                warnings.push(format!("{place}: label {ALLOW_LABEL}: {wrong}; {}", wrong.hint));
+                warnings.push(format!("{place}: label {key}: {wrong}; {}", wrong.hint));
             }
         }
         warnings
     }
 }
 
+fn first_names(endpoints: &[&Endpoint]) -> Vec<String> {
+    let names: BTreeSet<&String> = endpoints.iter().map(|endpoint| &endpoint.name).collect();
+    names.into_iter().take(MAX_NAMES).cloned().collect()
+}
+
 fn count_running(endpoints: &[&Endpoint]) -> u32 {
     endpoints.iter().filter(|endpoint| endpoint.is_up()).count() as u32
 }
 
-/// Returns warnings about the wanted networks whose policies do not have the effect that their user expects.
+/// Returns warnings about the wanted networks whose rules do not have the effect that their user expects.
 pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<String> {
-    let label = PolicyMode::LABEL;
+    RuleKind::ALL.into_iter().flat_map(|kind| warnings_of_kind(kind, state, &is_wanted)).collect()
+}
+
+fn warnings_of_kind(kind: RuleKind, state: &State, is_wanted: impl Fn(&Network) -> bool) -> BTreeSet<String> {
+    let label = kind.mode_label();
+    let rules_label = kind.rules_label();
+    let setting = kind.setting();
     let mut found = BTreeSet::new();
 
-    for network in state.networks.values().filter(|network| network.is_policed() && is_wanted(network)) {
+    for network in state.networks.values().filter(|network| kind.mode(network) != PolicyMode::Off && is_wanted(network))
+    {
         let name = &network.name;
 
         if let Some(text) = network.labels.get(label)
             && PolicyMode::named(text).is_none()
         {
-            let set_off = ShellCommand::new("pontoon policy mode").arg(name).arg("off");
+            let set_off = kind.mode_command(name, PolicyMode::Off);
             found.insert(format!(
                 "label {label}={text} of network {name} counts as enforce; run {set_off}, audit or enforce"
             ));
         }
 
-        if let Some(nodes) = older_nodes(state) {
+        if let Some(nodes) = kind.older_nodes(state) {
             found.insert(format!(
-                "the policy of network {name} is incomplete while a node ignores policies; upgrade pontoond on {nodes}"
+                "the {setting} of network {name} is incomplete while a node ignores it; upgrade pontoond on {nodes}"
             ));
         }
     }
 
     for (endpoint, labels) in labelled(state) {
-        if !endpoint.is_placed() || !labels.contains_key(ALLOW_LABEL) {
+        if !endpoint.is_placed() || !labels.contains_key(rules_label) {
             continue;
         }
 
@@ -175,22 +231,25 @@ pub fn warnings(state: &State, is_wanted: impl Fn(&Network) -> bool) -> Vec<Stri
         }
 
         if let Some(network) = networks.iter().find(|network| is_wanted(network)) {
-            let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
+            let enforce = kind.mode_command(&network.name, PolicyMode::Enforce);
             found.insert(format!(
-                "network {0} has no policy, so the label {ALLOW_LABEL} of its containers has no effect; run {enforce}, \
-                 or give the network the label {label}=enforce",
+                "network {0} has no {setting}, so the label {rules_label} of its containers has no effect; run \
+                 {enforce}, or give the network the label {label}=enforce",
                 network.name
             ));
         }
     }
-
-    found.into_iter().collect()
+    found
 }
 
-/// Returns a warning for each audited network. Compose keeps an existing network, whatever mode its file has by now.
+/// Returns a warning for each audit. Compose keeps an existing network, whatever mode its file has by now.
 pub fn audited(state: &State) -> impl Iterator<Item = String> {
-    state.networks.values().filter(|network| network.policy() == PolicyMode::Audit).map(|network| {
-        let enforce = ShellCommand::new("pontoon policy mode").arg(&network.name).arg("enforce");
-        format!("network {0} is only audited, so all connections pass; end with {enforce}", network.name)
+    let settings = state.networks.values().flat_map(|network| RuleKind::ALL.map(|kind| (network, kind)));
+
+    settings.filter(|(network, kind)| kind.mode(network) == PolicyMode::Audit).map(|(network, kind)| {
+        let name = &network.name;
+        let enforce = kind.mode_command(name, PolicyMode::Enforce);
+        let connections = if kind == RuleKind::Egress { "connections to the outside" } else { "connections" };
+        format!("network {name} is only audited, so all {connections} pass; end with {enforce}")
     })
 }

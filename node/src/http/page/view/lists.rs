@@ -160,8 +160,10 @@ pub(super) fn options(NetworkItem { network, policy, .. }: &NetworkItem) -> Mark
     if !network.discover.is_empty() {
         options.push("discovery".to_owned());
     }
-    if matches!(policy.mode(), v1::PolicyMode::Audit | v1::PolicyMode::Enforce) {
-        options.push(format!("policy: {}", policy.mode().short_name()));
+    for (setting, mode) in [("policy", policy.mode()), ("egress", policy.egress_mode())] {
+        if matches!(mode, v1::PolicyMode::Audit | v1::PolicyMode::Enforce) {
+            options.push(format!("{setting}: {}", mode.short_name()));
+        }
     }
 
     joined(options)

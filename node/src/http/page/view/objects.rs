@@ -58,12 +58,22 @@ impl PageView<'_> {
             cells![joined(&rule.from), joined(&rule.to), joined(&rule.ports), view.origin]
         });
 
+        let egress = item.policy.egress_rules.iter().filter_map(|view| Some((view, view.rule.as_ref()?)));
+        let egress = self.list("Egress rules", ["From", "Out", "Ports", "Origin"], egress, |(view, rule)| {
+            // The selector of a label's rule does not tell the containers apart.
+            let has_more = view.clients as usize > view.client_names.len();
+            let names = view.client_names.iter().map(String::as_str).chain(has_more.then_some("…"));
+            let from = if view.origin == "label" { joined(names) } else { joined(&rule.from) };
+            cells![from, rule.out, joined(&rule.ports), view.origin]
+        });
+
         Some(html! {
             (head("Network", name, facts))
             @if self.diagnostics.survey.is_some() { (section("Connections", self.talk(Some(name)))) }
             (self.services(self.inventory.services_on(item)))
             (self.containers(self.inventory.containers_on(item)))
             (rules)
+            (egress)
             (self.drops(|network| network == name, |_| true))
             (self.events())
             (self.other_addresses(|lease| lease.network_name == name))

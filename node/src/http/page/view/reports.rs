@@ -18,10 +18,46 @@ const RECENT_ROWS: usize = 6;
 struct DropRow<'a> {
     /// Time of the latest packet, in milliseconds since the Unix epoch.
     time_ms: u64,
-    /// List of the drop's network.
-    list: &'a v1::ListDropsResponse,
-    /// Parties, port and number of packets.
-    drop: &'a v1::PolicyDrop,
+    network: &'a str,
+    /// Mode of the rules that lacked the connection.
+    mode: v1::PolicyMode,
+    from: Option<&'a v1::Party>,
+    to: DropTarget<'a>,
+    port: &'a str,
+    packets: u64,
+    /// True if a rule allows the connection now.
+    allowed: bool,
+}
+
+/// Destination of a drop.
+enum DropTarget<'a> {
+    Within(Option<&'a v1::Party>),
+    Outside(&'a str),
+}
+
+/// Returns the drops of a network's policy and of its egress rules.
+fn drop_rows(NetworkDrops { asked_ms, list }: &NetworkDrops) -> impl Iterator<Item = DropRow<'_>> {
+    let within = list.drops.iter().map(move |drop| DropRow {
+        time_ms: asked_ms.saturating_sub(drop.age_ms),
+        network: &list.network_name,
+        mode: list.mode(),
+        from: drop.from.as_ref(),
+        to: DropTarget::Within(drop.to.as_ref()),
+        port: &drop.port,
+        packets: drop.packets,
+        allowed: drop.allowed,
+    });
+    let outside = list.egress_drops.iter().map(move |drop| DropRow {
+        time_ms: asked_ms.saturating_sub(drop.age_ms),
+        network: &list.network_name,
+        mode: list.egress_mode(),
+        from: drop.from.as_ref(),
+        to: DropTarget::Outside(&drop.out),
+        port: if drop.port.is_empty() { "lookup" } else { &drop.port },
+        packets: drop.packets,
+        allowed: drop.allowed,
+    });
+    within.chain(outside)
 }
 
 impl PageView<'_> {
@@ -44,7 +80,7 @@ impl PageView<'_> {
         section(title, html! { (table) p.more { small { (limits) } } (gaps("events", &history.warnings)) })
     }
 
-    /// Renders the drops of the selected parties on the selected networks, or nothing if no such network has a policy.
+    /// Renders the drops of the selected parties on the selected networks, or nothing if no such network has a mode.
     pub(super) fn drops(&self, is_on: impl Fn(&str) -> bool, is_party: impl Fn(&v1::Party) -> bool) -> Markup {
         let all_networks = self.diagnostics.drops.iter().flat_map(|networks| networks.iter());
         let networks = Vec::from_iter(all_networks.filter(|network| is_on(&network.list.network_name)));
@@ -52,24 +88,33 @@ impl PageView<'_> {
             return html! {};
         }
 
-        let mut rows = Vec::new();
-        for NetworkDrops { asked_ms, list } in &networks {
-            let wanted = list.drops.iter().filter(|drop| drop.from.iter().chain(&drop.to).any(&is_party));
-            rows.extend(wanted.map(|drop| DropRow { time_ms: asked_ms.saturating_sub(drop.age_ms), list, drop }));
-        }
+        let mut rows = Vec::from_iter(networks.iter().copied().flat_map(drop_rows));
+        rows.retain(|row| {
+            row.from.is_some_and(&is_party) || matches!(row.to, DropTarget::Within(Some(to)) if is_party(to))
+        });
         rows.sort_by_key(|row| Reverse(row.time_ms));
 
         let title = "Policy drops";
         let headings = ["Latest", "State", "From", "To", "Port", "Network", "Packets"];
-        let table = self.table(title, RECENT_ROWS, headings, rows, |DropRow { time_ms, list, drop }| {
-            let badge = match list.mode() {
-                _ if drop.allowed => Tone::Idle.badge("allowed now"),
+        let table = self.table(title, RECENT_ROWS, headings, rows, |row| {
+            let badge = match row.mode {
+                _ if row.allowed => Tone::Idle.badge("allowed now"),
                 v1::PolicyMode::Enforce => Tone::Impaired.badge("refused"),
                 _ => Tone::Idle.badge("passes in audit"),
             };
-            let from = self.party(drop.from.as_ref());
-            let to = self.party(drop.to.as_ref());
-            cells![time(time_ms), badge, from, to, drop.port, LinkTo::Network(&list.network_name), drop.packets]
+            let to = match row.to {
+                DropTarget::Within(party) => self.party(party),
+                DropTarget::Outside(target) => html! { (target) small { " outside" } },
+            };
+            cells![
+                time(row.time_ms),
+                badge,
+                self.party(row.from),
+                to,
+                row.port,
+                LinkTo::Network(row.network),
+                row.packets
+            ]
         });
 
         let warnings = networks.iter().flat_map(|network| &network.list.warnings);
