@@ -24,7 +24,7 @@ faketime=$libraries/faketime/libfaketimeMT.so.1
 hosts=(ip:iproute2 nft:nftables ping:iputils-ping sysctl:procps)
 roots=(mmdebstrap:mmdebstrap "$keyring:debian-archive-keyring")
 scenarios=("${hosts[@]}" "${roots[@]}" ethtool:ethtool strace:strace jq:jq ss:iproute2 xz:xz-utils setpriv:util-linux
-  systemd-analyze:systemd iptables:iptables iperf3:iperf3 "$faketime:libfaketime")
+  systemd-analyze:systemd iptables:iptables iperf3:iperf3 dnsmasq:dnsmasq-base "$faketime:libfaketime")
 emulator=("${hosts[@]}" depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:iperf3
   ss:iproute2 "${roots[@]}")
 packaging=(jq:jq readelf:binutils pip3:python3-pip)
@@ -69,6 +69,7 @@ case ${1:-} in
     runtimes
     keep engines/multicast multicast
     keep engines/programs host_programs
+    keep engines/callers callers "$(cat "$root"/tests/callers/* | sha256sum)"
     keep engines/recipes.tar servers "$(cat "$root"/tests/images/* | sha256sum)"
     keep engines/traefik.tar traefik_image 3.7.1
     nfpm

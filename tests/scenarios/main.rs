@@ -20,6 +20,7 @@ mod docker;
 mod doctor;
 mod drift;
 mod durability;
+mod egress;
 mod endpoints;
 mod engine;
 mod environment;

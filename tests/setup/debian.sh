@@ -144,6 +144,22 @@ multicast() {
   unpack_all "$1" trixie keepalived avahi-utils
 }
 
+# The clients of tests/callers as static programs, with the resolvers of glibc, musl and Go. `$2` only tells entries of
+# the cache apart.
+callers() {
+  local usr=$1.unpacked/usr source=$root/tests/callers/caller musl
+  musl=$(uname -m)-linux-musl
+  say "building clients with glibc, musl and Go into ${1%/*}, once (half a minute)"
+  unpack "$1.unpacked" trixie musl-dev golang-1.24-go golang-1.24-src
+  mkdir "$1"
+  # The linker warns that getaddrinfo needs shared libraries. Since glibc 2.34, DNS needs none.
+  cc -static -o "$1/glibc" "$source.c" 2>"$usr/log" || die "cannot link a static program: $(cat "$usr/log")"
+  cc -static -Wall -Werror -nostdinc -nostdlib -isystem "$usr/include/$musl" -o "$1/musl" \
+    "$usr/lib/$musl"/crt{1,i}.o "$source.c" "$usr/lib/$musl"/{libc.a,crtn.o} -lgcc
+  env -i HOME="$1.unpacked" GOROOT="$usr/lib/go-1.24" CGO_ENABLED=0 "$usr/lib/go-1.24/bin/go" build -o "$1/go" "$source.go"
+  rm -rf "$1.unpacked"
+}
+
 # Packs the folder FILE.work/layer as an image for `docker load`: `pack_image FILE ROOT NAME CONFIG`. The root folder gives
 # the architecture.
 pack_image() {

@@ -14,6 +14,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::far_side::{FarSide, public};
 use pontoon_tests::lab::{Cluster, ComposeVersion, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
 use pontoon_tests::wait_for;
 use serde::{Deserialize, Serialize};
@@ -319,6 +320,23 @@ fn nginx_in_front_of_other_hosts_before_release() -> Result<()> {
 #[test]
 fn a_policy_from_audit_to_enforce() -> Result<()> {
     follow("recipes/policy.md", |_| Ok(()))
+}
+
+#[test]
+fn a_confined_build_job_before_release() -> Result<()> {
+    let text = read("recipes/build-job.md")?;
+    on_hosts(1, &text, |cluster| {
+        let far = FarSide::start(cluster)?;
+        let mut reader = Reader::new(cluster)?;
+        reader.form_cluster()?;
+        reader.follow(&text)?;
+
+        let reached: BTreeSet<_> = far.arrivals()?.iter().map(|packet| packet.to.ip()).collect();
+        ensure!(reached == BTreeSet::from([public(31, false), OUTSIDE.into()]), "{reached:?}");
+        let queries = far.queries()?;
+        ensure!(queries.iter().all(|name| name == "files.pkg.example.org"), "{queries:?}");
+        Ok(())
+    })
 }
 
 #[test]
