@@ -24,7 +24,7 @@ const PATIENCE: Duration = Duration::from_secs(30);
 const SERVERS: &str = "rm -f /tmp/sick; httpd -p 127.0.0.1:81 -h /etc; exec httpd -f -p 80 -h /etc";
 
 /// Asks on a host, and checks that the exit code fits the answer.
-fn ask(cluster: &Cluster, host: usize, question: &str) -> Result<Value> {
+pub(crate) fn ask(cluster: &Cluster, host: usize, question: &str) -> Result<Value> {
     let output = cluster.cli(host).command(&format!("why {question}"))?.output()?;
     let answer: Value = serde_json::from_slice(&output.stdout).with_context(|| format!("{output:?}"))?;
     ensure!(output.status.code() == Some(i32::from(answer["works"] != true)), "{output:?}");
@@ -58,7 +58,7 @@ fn first_cure(step: &Value) -> Result<&str> {
     step["commands"][0]["line"].as_str().and_then(|line| line.strip_prefix("pontoon ")).context("no cure")
 }
 
-fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
+pub(crate) fn sh(cluster: &Cluster, host: usize, line: &str) -> Result<()> {
     let output = cluster.shell(host)?.args(["-ec", line]).output()?;
     ensure!(output.status.success(), "{line}: {output:?}");
     Ok(())

@@ -9,7 +9,8 @@
 //! 5. `service`
 //! 6. `firewall`, `warnings`
 //! 7. `admin`, `connections`, `endpoint`, `events`, `exposure`, `policy`, `single`, `takeover`, `token`, `watch`
-//! 8. `access`, `encryption`, `inquiry`, `members`, `name`, `ping`, `stopped`, `tasks`, `voting`
+//! 8. `egress_drops`
+//! 9. `access`, `encryption`, `inquiry`, `members`, `name`, `ping`, `stopped`, `tasks`, `voting`
 
 pub(crate) mod access;
 pub(crate) mod address;
@@ -17,6 +18,7 @@ pub mod admin;
 pub mod cluster;
 pub(crate) mod connections;
 pub mod doctor;
+mod egress_drops;
 mod encryption;
 pub mod endpoint;
 pub(crate) mod events;

@@ -39,7 +39,7 @@ pub(crate) fn serve(daemon: &Arc<Daemon>) {
     let for_calls = running.clone();
     daemon.slot.answer_calls(move |call| {
         let daemon = for_calls();
-        Box::pin(async move { Ok(answer_call(&*daemon?, &call)?) })
+        Box::pin(async move { Ok(answer_call(&*daemon?, &call).await?) })
     });
     daemon.slot.answer_inquiries(move |request| {
         let daemon = running();
@@ -48,7 +48,7 @@ pub(crate) fn serve(daemon: &Arc<Daemon>) {
 }
 
 /// Returns the encoded response to a call; `None` for an unknown method.
-fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<Vec<u8>>, DaemonError> {
+async fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<Vec<u8>>, DaemonError> {
     let member = daemon.member()?;
 
     Ok(match call.method.as_str() {
@@ -56,7 +56,19 @@ fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<Vec<u8>
         v1::ListTakeoversRequest::NAME => {
             Some(v1::ListTakeoversResponse { takeovers: member.table().known_takeovers() }.encode_to_vec())
         }
+        v1::ListEgressDropsRequest::NAME => {
+            Some(super::egress_drops::of_own_host(&member, request_of(call)?).await.encode_to_vec())
+        }
+        v1::JudgeEgressRequest::NAME => {
+            Some(super::why::egress::judge(&member, request_of(call)?).await?.encode_to_vec())
+        }
         _ => None,
+    })
+}
+
+fn request_of<M: NodeMethod>(call: &v1::CallRequest) -> Result<M, DaemonError> {
+    M::decode(call.request.as_slice()).map_err(|error| {
+        DaemonError::new(ErrorKind::Internal, format!("cannot read a call of {}: {error}", M::NAME), super::LOG_HINT)
     })
 }
 
@@ -167,6 +179,7 @@ async fn catch_up(member: &Member, index: LogIndex, answer: &mut v1::InquireResp
     answer.index = report.index.0;
     let host_failures = report.failures.iter().filter(|failure| failure.scope == Scope::Node);
     answer.problems.extend(host_failures.map(ToString::to_string));
+    answer.problems.extend(member.outbound.settle().await.err().map(|error| error.to_string()));
 
     let lacks_rules = member.reconciler.status().borrow().facts.unpoliced.is_some();
     if lacks_rules {

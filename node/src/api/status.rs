@@ -8,7 +8,7 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Check, Finding, Severity};
 use pontoon_rules::diagnosis::paths;
 use pontoon_rules::diagnosis::verdict::{self, Condition};
-use pontoon_rules::diagnosis::warnings::{Code, limited, link_causes, link_other_ends};
+use pontoon_rules::diagnosis::warnings::{Code, egress_failure, limited, link_causes, link_other_ends};
 use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use pontoon_store::model::voters;
@@ -69,7 +69,9 @@ pub(crate) async fn current(daemon: &Daemon) -> v1::StatusResponse {
 /// Returns whether the verdict is a failure. Omits the tests that can only cause a warning.
 pub(super) async fn fails(daemon: &Daemon) -> bool {
     let Some(member) = daemon.try_member() else { return true };
-    let answers = ask(daemon, &member).await;
+    let mut answers = ask(daemon, &member).await;
+    // One container must not take all nodes out of a load balancer.
+    answers.others.warnings.clear();
     let (_, verdict) = describe(daemon, Some(&member), &answers);
     verdict.level == Severity::Failure
 }
@@ -158,8 +160,9 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
             warnings: response.problems.iter().filter(|problem| problem.cause.is_empty()).count(),
         };
-        cluster_view::own_obstacle(member, &reach.place)
-            .unwrap_or_else(|| most_urgent(daemon, member, state, verdict::verdict(reach, &condition)))
+        let verdict = cluster_view::own_obstacle(member, &reach.place)
+            .unwrap_or_else(|| most_urgent(daemon, member, state, verdict::verdict(reach, &condition)));
+        egress_failure(&response.problems).filter(|_| verdict.level != Severity::Failure).unwrap_or(verdict)
     })
 }
 

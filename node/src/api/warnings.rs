@@ -10,6 +10,7 @@ use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::engine::named_networks;
 use pontoon_rules::engine::networks::NetworkContext;
+use pontoon_rules::features::outbound::ports::{Problem, ProblemKind};
 use pontoon_rules::features::{discovery, movable, policy, services};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState};
@@ -143,7 +144,10 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<Warning> {
 /// Returns the warnings that only this node can find, and that the other nodes show too.
 pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> Vec<Warning> {
     let state = reach.place.state;
-    let mut warnings = of_other_hosts(member, reach, status);
+    // These warnings decide the verdict of the other nodes, so no limit may cut them off.
+    let mut warnings = Vec::from_iter(member.outbound.problems().iter().map(of_egress));
+    warnings.sort_by_key(|warning| warning.code);
+    warnings.extend(of_other_hosts(member, reach, status));
 
     warnings.extend(coded(
         Code::CertificateEnds,
@@ -169,6 +173,16 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(found(Code::NeighbourTable, overflows.iter().filter_map(overflow)));
     warnings.extend(coded(Code::HostSetup, of_this_host(state, &member.reconciler.status().borrow())));
     warnings
+}
+
+/// Returns the warning about a problem of the egress filter.
+pub(super) fn of_egress(problem: &Problem) -> Warning {
+    let code = match problem.kind {
+        ProblemKind::OtherWayOut => Code::EgressUnfiltered,
+        ProblemKind::Unloadable | ProblemKind::Unbound => Code::EgressFilter,
+        ProblemKind::TooManyAddresses => Code::EgressTableFull,
+    };
+    code.of_text(&problem.text)
 }
 
 /// Returns the warnings about the networks of this host's engine.

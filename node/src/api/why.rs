@@ -3,16 +3,17 @@
 //!
 //! - `call`: connections that enter or leave the cluster's networks
 //! - `follow_up`: further questions after a failed step
-//! - `end`: the answer of an asked node
+//! - `end`, `egress`: the answers of an asked node
 
 mod call;
+pub(super) mod egress;
 pub(super) mod end;
 mod follow_up;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
 use pontoon_rules::diagnosis::why::{
@@ -171,6 +172,11 @@ impl Investigation {
 
     /// Asks a node. The error is the reason for a missing answer.
     async fn ask(&self, node: NodeId, request: v1::InquireRequest) -> Result<v1::InquireResponse, NoAnswer> {
+        self.await_node(node, self.daemon.slot.inquire(node, request, FACTS_TIMEOUT)).await
+    }
+
+    /// Sends a question to a node, unless the node is down.
+    async fn await_node<T>(&self, node: NodeId, answer: BoxFuture<'static, Result<T, Status>>) -> Result<T, NoAnswer> {
         if self.outage(node).is_some() {
             // The user may have repaired the node a moment ago.
             hosts::test_all(&self.member, vec![node]).await;
@@ -179,7 +185,7 @@ impl Investigation {
             }
         }
 
-        match self.daemon.slot.inquire(node, request, FACTS_TIMEOUT).await {
+        match answer.await {
             Ok(answer) => Ok(answer),
             Err(status) if status.code() == Code::Unimplemented => Err(NoAnswer::Older),
             Err(_) => {

@@ -72,6 +72,8 @@ const TABLE: &str = "table";
 pub(crate) const EVENTS: &str = "events";
 /// Name of the file with the refusals of policies.
 pub(crate) const DROPS: &str = "drops.json";
+/// File with the refusals of the egress rules.
+pub(crate) const EGRESS_DROPS: &str = "egress-drops.json";
 
 /// Name of the journal file.
 pub(crate) const JOURNAL: &str = "journal";
@@ -446,6 +448,7 @@ impl DataDir {
         remove_if_there(&self.path.join(lost::FILE))?;
         remove_if_there(&self.path.join(EVENTS))?;
         remove_if_there(&self.path.join(DROPS))?;
+        remove_if_there(&self.path.join(EGRESS_DROPS))?;
         remove_if_there(&self.journal_path())
     }
 

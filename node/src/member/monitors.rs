@@ -2,6 +2,7 @@
 
 pub(crate) mod clock;
 pub(crate) mod drops;
+pub(crate) mod egress_drops;
 pub(crate) mod holders;
 pub(crate) mod hosts;
 pub(crate) mod losses;
@@ -33,6 +34,8 @@ pub(crate) struct Monitors {
     pub(crate) clocks: Mutex<clock::ClockComparison>,
     /// Frames that the guard table has refused or limited.
     pub(crate) drops: Mutex<drops::Drops>,
+    /// Packets and queries without an egress rule.
+    pub(crate) egress_drops: egress_drops::EgressDrops,
     /// Places that lose the packets of the tunnels.
     pub(crate) losses: losses::KnownLosses,
     macs: hosts::KnownMacs,

@@ -5,7 +5,7 @@
 
 use pontoon_proto::v1::Problem;
 
-use super::doctor::Finding;
+use super::doctor::{Check, Finding};
 
 /// Maximum number of warnings of one kind in a status. Further warnings are only counted.
 pub const MAX_OF_KIND: usize = 20;
@@ -86,6 +86,10 @@ codes! {
     DeclarationRefused = "declaration_refused": "The cluster refuses what a label declares",
     PortUnpublished = "port_unpublished": "A port cannot be published",
     ServiceTableFull = "service_table_full": "A table of a service is full",
+    EgressUnfiltered = "egress_unfiltered": "A container has a way out without egress rules",
+    EgressFilter = "egress_filter": "A host cannot apply the egress rules",
+    EgressNames = "egress_names": "A host cannot filter a container's queries",
+    EgressTableFull = "egress_table_full": "A table of the egress rules is full",
     HostNames = "host_names": "The host cannot resolve the names of a network",
     SettingIgnored = "setting_ignored": "A setting of a container has no effect",
     ContainerHidden = "container_hidden": "Discovery lacks a container",
@@ -212,6 +216,17 @@ pub fn limited(warnings: Vec<Warning>) -> Vec<Problem> {
         }
     }
     problems
+}
+
+/// Returns the verdict for the first problem through which the egress rules of a container may not hold.
+#[doc(hidden)]
+pub fn egress_failure(problems: &[Problem]) -> Option<Finding> {
+    let codes = [Code::EgressUnfiltered, Code::EgressFilter, Code::EgressNames].map(Code::name);
+    let Problem { node, evidence, cure, .. } =
+        problems.iter().find(|problem| codes.contains(&problem.code.as_str()))?;
+
+    let place = if node.is_empty() { String::new() } else { format!("on node {node}: ") };
+    Some(Finding::failure(Check::Status, format!("{place}{evidence}"), cure))
 }
 
 /// Sets the cause of each problem that follows from another problem of its node.

@@ -13,11 +13,13 @@
 //! - `packets`: the steps of the path and the listener
 //! - `probes`: the step of the real packets
 //! - `call`: connections from outside, to a host's port, and to the outside
+//! - `egress`: the step of the client's egress rules
 //! - `default_routes`: calls to the address on a container's default route
 
 mod absent;
 mod call;
 mod default_routes;
+mod egress;
 mod ends;
 mod engines;
 mod hosts;
@@ -38,6 +40,8 @@ use pontoon_proto::v1::{self, Level, StepKind};
 #[doc(hidden)]
 pub use self::call::CallSource as Caller;
 pub use self::call::{Call, CallSource, Callee};
+#[doc(hidden)]
+pub use self::egress::{CalledAddress, RestrictedClient};
 pub use self::ends::{ClusterFacts, find_pairs};
 pub use self::names::RESOLVER;
 use self::probes::Probing;

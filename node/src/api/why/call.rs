@@ -9,7 +9,7 @@ use pontoon_rules::diagnosis::why::{CallSource, NoAnswer, WalkStep};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
-use super::Investigation;
+use super::{FACTS_TIMEOUT, Investigation};
 
 /// Maximum time for a lookup with this host's resolver.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
@@ -18,8 +18,15 @@ impl Investigation {
     /// Returns the steps of a call. `absent`: the answer if the question is about a container after all.
     pub(super) async fn walk_call(&mut self, absent: WalkStep) -> Result<Vec<WalkStep>, WalkStep> {
         let Some(caller) = self.with_facts(|facts| facts.caller(&self.question)) else { return Err(absent) };
-        let resolution = self.resolve(&caller).await;
-        let mut callee = self.with_facts(|facts| facts.callee(&self.question, &caller, resolution.as_ref(), absent))?;
+        let mut resolution = self.resolve(&caller).await;
+        let judged = self.judge_egress(&caller, resolution.as_ref(), &absent).await?;
+        if let Some(found) = &mut resolution {
+            found.addresses.sort_by_key(|address| *address != judged.address);
+        }
+
+        // The egress rules can be the reason for a name without an address.
+        let callee = self.with_facts(|facts| facts.callee(&self.question, &caller, resolution.as_ref(), absent));
+        let mut callee = callee.map_err(|unresolved| judged.step.clone().map_or(unresolved, WalkStep::from))?;
 
         // A host can have addresses that the state does not know.
         let is_outside = matches!(caller, CallSource::Outside);
@@ -30,7 +37,10 @@ impl Investigation {
         }
         let address = callee.address;
         let may_be_container = !is_outside && callee.owner.is_none() && is_private(address);
-        let call = self.with_facts(|facts| facts.call(&self.question, &caller, callee, self.may_probe_outside))?;
+        let mut call = self.with_facts(|facts| facts.call(&self.question, &caller, callee, self.may_probe_outside))?;
+        if let Some(steps) = call.add_egress(judged) {
+            return Ok(steps);
+        }
 
         let probe = v1::InquireRequest { probe: Some(call.probe()), ..Default::default() };
         let backend_tests =
@@ -51,6 +61,25 @@ impl Investigation {
         let samples = answers.into_iter().filter_map(|(_, answer)| answer.connections);
         let samples: Vec<_> = samples.flat_map(|sample| sample.default_routes).collect();
         Ok(self.with_facts(|facts| facts.with_default_routes(&self.question, (&caller, address), &samples, steps)))
+    }
+
+    /// Asks the client's host about the egress rules. The answer is empty if the rules play no part.
+    async fn judge_egress(
+        &self,
+        caller: &CallSource,
+        found: Option<&v1::Resolution>,
+        absent: &WalkStep,
+    ) -> Result<v1::JudgeEgressResponse, WalkStep> {
+        let CallSource::Container(client) = caller else { return Ok(v1::JudgeEgressResponse::default()) };
+        let request = self.with_facts(|facts| {
+            let callee = facts.callee(&self.question, caller, found, absent.clone()).ok();
+            facts.egress_question(&self.question, client, found, callee.as_ref())
+        });
+        let Some(request) = request else { return Ok(v1::JudgeEgressResponse::default()) };
+
+        let node = client.endpoint.node;
+        let answer = self.await_node(node, self.daemon.slot.call(node, &request, FACTS_TIMEOUT)).await;
+        answer.and_then(|answer| answer.ok_or(NoAnswer::Older)).map_err(|silence| client.unjudged(silence))
     }
 
     /// Looks the called name up as the caller does. For the outside, this host's resolver stands in.

@@ -360,7 +360,7 @@ impl MetricFamilies {
         self.gauges("pontoon_service_backends", "Backends, by service and state", backends);
     }
 
-    fn access(&mut self, AccessUsage { policies, movables, limited }: &AccessUsage) {
+    fn access(&mut self, AccessUsage { policies, egress, movables, limited }: &AccessUsage) {
         let labels = |network: &str| vec![("network", network.to_owned())];
         let modes =
             policies.iter().map(|policy| (labels(&policy.network), u64::from(policy.mode == PolicyMode::Enforce)));
@@ -369,6 +369,23 @@ impl MetricFamilies {
         self.gauges("pontoon_policy_rules", "Rules of commands, by network", rules);
         let refused = policies.iter().map(|policy| (labels(&policy.network), policy.refused_packets));
         self.counters("pontoon_policy_refused_packets", "Recorded packets without a rule on this host", refused);
+
+        let modes = egress.iter().map(|usage| (labels(&usage.network), u64::from(usage.mode == PolicyMode::Enforce)));
+        self.gauges("pontoon_egress_enforced", "1 if the network's egress rules are enforced, 0 if audited", modes);
+        let rules = egress.iter().map(|usage| (labels(&usage.network), usage.rules));
+        self.gauges("pontoon_egress_rules", "Egress rules of commands, by network", rules);
+        let packets = egress.iter().map(|usage| (labels(&usage.network), usage.refused.packets));
+        self.counters(
+            "pontoon_egress_refused_packets",
+            "Recorded packets without an egress rule on this host",
+            packets,
+        );
+        let queries = egress.iter().map(|usage| (labels(&usage.network), usage.refused.queries));
+        self.counters(
+            "pontoon_egress_refused_queries",
+            "Recorded queries without an egress rule on this host",
+            queries,
+        );
 
         self.gauge("pontoon_movable_addresses", "Movable addresses", *movables);
         self.counter("pontoon_multicast_limited_frames", "Multicast frames above a container's rate limit", *limited);

@@ -142,7 +142,8 @@ async fn collect(daemon: &Daemon) -> MetricsData {
 /// Collects the data that only a cluster member has.
 fn in_cluster(member: &Member, status: &v1::StatusResponse, engine: Option<bool>) -> MemberData {
     let store = member.store().status();
-    let access = usage::AccessUsage::of(&member.monitors.drops.lock(), &member.view());
+    let access =
+        usage::AccessUsage::of(&member.monitors.drops.lock(), &member.view(), &member.monitors.egress_drops.log.lock());
 
     MemberData {
         access,

@@ -118,7 +118,11 @@ fn three_nodes() -> MetricsData {
             log_sync_seconds: Some(log_sync_seconds),
             refused: [(Reason::NetworkNameTaken, 3)].into(),
             usage: Usage::of(&leased()),
-            access: super::usage::AccessUsage { policies: vec![Default::default()], ..Default::default() },
+            access: super::usage::AccessUsage {
+                policies: vec![Default::default()],
+                egress: vec![Default::default()],
+                ..Default::default()
+            },
             services: vec![v1::ServiceView::default()],
             engine: Some(true),
         }),

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use pontoon_proto::{ShortName, v1};
 use pontoon_rules::engine::named_networks;
+use pontoon_rules::features::outbound::drops::{EgressLog, RefusalTotals};
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::policy::PolicyMode;
@@ -99,6 +100,8 @@ pub(super) fn by_state<S: TryFrom<i32> + ShortName>(numbers: impl Iterator<Item 
 pub(super) struct AccessUsage {
     /// Networks with a policy.
     pub(super) policies: Vec<PolicyUsage>,
+    /// Networks with egress rules.
+    pub(super) egress: Vec<EgressUsage>,
     /// Number of movable addresses.
     pub(super) movables: u64,
     /// Multicast frames above a rate limit.
@@ -118,15 +121,41 @@ pub(super) struct PolicyUsage {
     pub(super) refused_packets: u64,
 }
 
+/// Numbers of the egress rules of one network.
+#[derive(Debug, Default)]
+pub(super) struct EgressUsage {
+    /// Name of the network.
+    pub(super) network: String,
+    /// Effect of the rules.
+    pub(super) mode: PolicyMode,
+    /// Number of the rules that commands have added.
+    pub(super) rules: u64,
+    /// Refusals on this host.
+    pub(super) refused: RefusalTotals,
+}
+
 impl AccessUsage {
-    pub(super) fn of(drops: &Drops, state: &State) -> Self {
+    pub(super) fn of(drops: &Drops, state: &State, egress_log: &EgressLog) -> Self {
         let policies = named_networks(state).filter(|network| network.is_policed()).map(|network| PolicyUsage {
             network: network.name.clone(),
             mode: network.policy(),
-            rules: state.rules_of(network.id).count() as u64,
+            rules: state.rules_of(network.id).filter(|rule| rule.out.is_none()).count() as u64,
             refused_packets: drops.log.totals.get(&network.id).copied().unwrap_or(0),
         });
 
-        Self { policies: policies.collect(), movables: state.movables.len() as u64, limited: drops.limited }
+        let restricted = named_networks(state).filter(|network| network.egress_mode() != PolicyMode::Off);
+        let egress = restricted.map(|network| EgressUsage {
+            network: network.name.clone(),
+            mode: network.egress_mode(),
+            rules: state.rules_of(network.id).filter(|rule| rule.out.is_some()).count() as u64,
+            refused: egress_log.totals.get(&network.id).copied().unwrap_or_default(),
+        });
+
+        Self {
+            policies: policies.collect(),
+            egress: egress.collect(),
+            movables: state.movables.len() as u64,
+            limited: drops.limited,
+        }
     }
 }

@@ -68,13 +68,18 @@ fn describe(state: &State, network: &Network, key: ObjectKey) -> Option<Vec<Stri
     Some(match key {
         ObjectKey::PolicyRule(_, id) => {
             let rule = state.rules.get(&(network.id, id))?;
-            vec![format!("rule {id}, from {} to {} on {}", rule.from, rule.to, listed(&rule.ports))]
+            let (kind, to) = match &rule.out {
+                Some(target) => ("egress rule", target.to_string()),
+                None => ("rule", rule.to.to_string()),
+            };
+            vec![format!("{kind} {id}, from {} to {to} on {}", rule.from, listed(&rule.ports))]
         }
         ObjectKey::MovableAddress(_, id) => {
             vec![format!("movable address {}", listed(&state.movables.get(&(network.id, id))?.addresses))]
         }
         _ => vec![
             format!("policy mode {}", network.policy()),
+            format!("egress mode {}", network.egress_mode()),
             format!("encryption {}", on(network.transports().sending != Transport::Plain)),
             format!("multicast {}", on(network.multicast)),
             format!("MTU {}", network.mtu),

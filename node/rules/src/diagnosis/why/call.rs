@@ -5,6 +5,7 @@
 
 mod forwarded;
 mod published;
+mod restricted;
 
 use std::net::IpAddr;
 
@@ -125,8 +126,9 @@ impl ClusterFacts<'_> {
         let name = &question.to.name;
         let answer = found.and_then(|found| found.addresses.first()?.parse::<IpAddr>().ok());
         let node_address = self.called_node(question).map(|node| node.advertise.ip());
+        let own_host = if let CallSource::Container(client) = caller { self.own_host(question, client) } else { None };
 
-        let Some(address) = question.to.address.or(answer).or(node_address) else {
+        let Some(address) = question.to.address.or(answer).or(node_address).or(own_host) else {
             return Err(match (caller, found) {
                 (CallSource::Outside, _) => failure(
                     StepKind::Name,

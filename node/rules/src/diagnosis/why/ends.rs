@@ -221,7 +221,7 @@ impl<'a> ClusterFacts<'a> {
     }
 
     /// Returns the endpoints of a client's container, on all its networks.
-    fn interfaces(&self, client: &'a Endpoint) -> Vec<&'a Endpoint> {
+    pub(super) fn interfaces(&self, client: &'a Endpoint) -> Vec<&'a Endpoint> {
         let Some(id) = &client.container_id else { return on_all_networks(self.state, client).collect() };
 
         let by_id = Called { name: id.clone(), address: None, node: None };

@@ -34,6 +34,12 @@ pub struct Missing {
     pub node: Option<String>,
 }
 
+impl From<v1::WhyStep> for WalkStep {
+    fn from(message: v1::WhyStep) -> Self {
+        Self { message, follow_up: None }
+    }
+}
+
 impl WalkStep {
     fn new(kind: StepKind, level: Level, evidence: String, cure: String) -> Self {
         let message = v1::WhyStep { kind: kind.into(), level: level.into(), evidence, cure, commands: Vec::new() };

@@ -25,13 +25,13 @@ use crate::containers::labels::keys::ALLOW_LABEL;
 use crate::dataplane::ip_protocol::{ICMP, ICMPV6, TCP, UDP, VRRP};
 
 /// Time for which the log keeps a refusal.
-const RETENTION: Duration = Duration::from_secs(24 * 3600);
+pub(crate) const RETENTION: Duration = Duration::from_secs(24 * 3600);
 /// Maximum number of ports in the log for one pair. So a port scan hides no other pair.
 const MAX_PORTS: usize = 128;
 /// Maximum number of pairs in the log.
 const MAX_PAIRS: usize = 1024;
 /// Maximum number of refusals in an answer.
-const MAX_LISTED: usize = 4096;
+pub(crate) const MAX_LISTED: usize = 4096;
 /// Time in which the cluster learns the name of a container that has started.
 const NAMING_DELAY: Duration = Duration::from_secs(5);
 /// Number of packets from which a refusal no longer waits for the name of a container.
@@ -78,16 +78,16 @@ impl RefusalKey {
     fn is_from_host_process(self) -> bool {
         self.origin & HOST_BIT != 0
     }
+}
 
-    /// Returns the port or the protocol as a rule spells it.
-    fn port_text(self) -> String {
-        match self.protocol {
-            TCP => Traffic::Ports(Protocol::Tcp, self.port, self.port).to_string(),
-            UDP => Traffic::Ports(Protocol::Udp, self.port, self.port).to_string(),
-            ICMP | ICMPV6 => Traffic::Icmp.to_string(),
-            VRRP => Traffic::Vrrp.to_string(),
-            other => format!("protocol {other}"),
-        }
+/// Returns a port or a protocol as a rule spells it.
+pub(crate) fn port_text(protocol: u8, port: u16) -> String {
+    match protocol {
+        TCP => Traffic::Ports(Protocol::Tcp, port, port).to_string(),
+        UDP => Traffic::Ports(Protocol::Udp, port, port).to_string(),
+        ICMP | ICMPV6 => Traffic::Icmp.to_string(),
+        VRRP => Traffic::Vrrp.to_string(),
+        other => format!("protocol {other}"),
     }
 }
 
@@ -152,7 +152,7 @@ struct Pair {
     client: Option<Arc<Identity>>,
     /// Identity of the server at the latest refusal.
     server: Option<Arc<Identity>>,
-    /// Refusals by [`RefusalKey::port_text`].
+    /// Refusals by [`port_text`].
     ports: BTreeMap<String, Refusal>,
 }
 
@@ -229,7 +229,7 @@ impl DropLog {
                 self.taken.insert(key, taken.unwrap_or(0));
                 is_complete = false;
             } else {
-                self.add(network, from, to, key.port_text(), Refusal { packets: new_packets, last });
+                self.add(network, from, to, port_text(key.protocol, key.port), Refusal { packets: new_packets, last });
             }
         }
 
@@ -341,12 +341,12 @@ fn is_allowed(policy: &Policy<'_>, from: &Identity, to: &Identity, traffic: Traf
 }
 
 /// Returns the least traffic that includes the port of a refusal.
-fn traffic(port: &str) -> Traffic {
+pub(crate) fn traffic(port: &str) -> Traffic {
     port.parse().unwrap_or(Traffic::All)
 }
 
 /// Cuts a map to the `limit` entries with the latest times.
-fn keep_latest<K: Ord, V>(map: &mut BTreeMap<K, V>, limit: usize, time: impl Fn(&V) -> Option<Timestamp>) {
+pub(crate) fn keep_latest<K: Ord, V>(map: &mut BTreeMap<K, V>, limit: usize, time: impl Fn(&V) -> Option<Timestamp>) {
     if map.len() > limit {
         let mut entries = Vec::from_iter(std::mem::take(map));
         entries.sort_by_cached_key(|(_, value)| time(value));
@@ -383,7 +383,7 @@ pub fn merge_drops(drops: impl IntoIterator<Item = v1::PolicyDrop>) -> (Vec<v1::
 
 /// Replaces UDP ports that look random with the range from which Linux draws. A server that answers from a new socket,
 /// as after a multicast search, sends to such a port of its client. The next search has another port.
-fn with_random_range(mut ports: BTreeSet<Traffic>) -> BTreeSet<Traffic> {
+pub(crate) fn with_random_range(mut ports: BTreeSet<Traffic>) -> BTreeSet<Traffic> {
     const RANDOM: Traffic = Traffic::Ports(Protocol::Udp, 32_768, 60_999);
 
     // One port can be a server's, such as 51820 of WireGuard.

@@ -1,0 +1,114 @@
+//! The log of egress refusals, and its suggestions.
+
+use pontoon_model::id::RuleId;
+use pontoon_model::policy::PolicyRule;
+
+use super::*;
+use crate::dataplane::ip_protocol::TCP;
+use crate::fixtures::{network, state};
+
+const NET: NetworkId = NetworkId(1);
+const NOW: Timestamp = Timestamp(1000);
+
+fn shop() -> State {
+    state(vec![network(NET.0, false, false)], Vec::new())
+}
+
+fn client(name: &str) -> Client {
+    let identity = Identity::Container(name.to_owned(), Vec::new(), BTreeMap::new());
+    Client { name: name.to_owned(), identities: [(NET.0, identity)].into(), has_all_labels: false }
+}
+
+fn call(log: &mut EgressLog, address: &str, zone: Zone, names: &[&str]) {
+    let names = Vec::from_iter(names.iter().map(ToString::to_string));
+    let to = Destination { address: address.parse().unwrap(), zone, names: &names };
+    let refusal = Refusal { packets: 2, last: NOW };
+    log.add_packets(&client("api"), &[RefusedPackets { to, protocol: TCP, port: 443, refusal }]);
+}
+
+fn list(log: &mut EgressLog, state: &State) -> v1::ListEgressDropsResponse {
+    log.list(state, &Details::default(), NodeId(1), NET, NOW)
+}
+
+fn suggested(log: &mut EgressLog) -> Vec<String> {
+    let rules = suggest(NET, &list(log, &shop())).rules;
+    rules.iter().map(|rule| format!("{} {}", rule.out, rule.ports.join(","))).collect()
+}
+
+#[test]
+fn the_suggested_rules_allow_all_but_a_name_that_never_resolved() {
+    let mut log = EgressLog::default();
+    for name in ["a.example", "b.example", "own.example", "_db._tcp.example"] {
+        log.add_query(&client("api"), name, true, NOW);
+    }
+    log.add_query(&client("api"), "a.example.lan", false, NOW);
+    call(&mut log, "198.51.100.1", Zone::Internet, &["a.example", "b.example"]);
+    call(&mut log, "192.168.1.1", Zone::Host, &["own.example"]);
+    call(&mut log, "fe80::1", Zone::Reserved, &["a.example"]);
+    call(&mut log, "192.168.1.2", Zone::Private, &[]);
+
+    let expected = "_db._tcp.example icmp; a.example 443/tcp; b.example 443/tcp; own.example icmp; \
+                    192.168.1.2 443/tcp; [fe80::1] 443/tcp; host 443/tcp";
+    assert_eq!(suggested(&mut log).join("; "), expected);
+
+    let mut state = shop();
+    for (id, rule) in (1..).zip(suggest(NET, &list(&mut log, &state)).rules) {
+        state.rules.insert((NET, RuleId(id)), PolicyRule::try_from(v1::PolicyRule { id, ..rule }).unwrap());
+    }
+    let refused = list(&mut log, &state).drops.into_iter().filter(|drop| !drop.allowed);
+    assert_eq!(Vec::from_iter(refused.map(|drop| drop.out)), ["a.example.lan"]);
+}
+
+#[test]
+fn a_queried_name_becomes_no_wider_target_and_no_control_sequence() {
+    let mut log = EgressLog::default();
+    let names = ["*.com", "internet", "0.0.0.0/0", "10.0.0.1", " a.example", "\u{1b}[2J\n$(id).example"];
+    for name in names {
+        log.add_query(&client("api"), name, true, NOW);
+    }
+    call(&mut log, "198.51.100.1", Zone::Internet, &["*.com"]);
+
+    assert_eq!(suggested(&mut log), ["internet. icmp", "198.51.100.1 443/tcp"]);
+    let drops = list(&mut log, &shop()).drops;
+    assert_eq!(drops.iter().filter(|drop| !drop.out.contains(char::is_control)).count(), names.len() + 1);
+}
+
+#[test]
+fn floods_hide_no_other_container_and_are_reported() {
+    let mut log = EgressLog::default();
+    log.add_query(&client("quiet"), "pay.example", false, Timestamp(1));
+    for flooder in 0..=MAX_LISTED / MAX_OF_CLIENT {
+        let flooder = client(&format!("flood{flooder}"));
+        (0..=MAX_OF_CLIENT).for_each(|n| log.add_query(&flooder, &format!("{n}.example"), false, NOW));
+    }
+
+    let answer = list(&mut log, &shop());
+    assert_eq!(answer.drops.len(), MAX_LISTED);
+    assert_eq!(answer.drops.last().unwrap().out, "pay.example");
+    assert!(answer.problems[0].starts_with("container flood0 has more than 128"));
+    assert_eq!(answer.problems.last().unwrap(), TOO_MANY);
+}
+
+#[test]
+fn too_many_containers_are_reported() {
+    let mut log = EgressLog::default();
+    (0..=MAX_CLIENTS).for_each(|n| log.add_query(&client(&format!("job{n}")), "pay.example", false, NOW));
+
+    let answer = list(&mut log, &shop());
+    assert_eq!(answer.drops.len(), MAX_CLIENTS);
+    assert_eq!(answer.problems, [TOO_MANY]);
+}
+
+#[test]
+fn a_refusal_outlasts_a_restart_and_ends_after_a_day() {
+    let mut log = EgressLog::default();
+    call(&mut log, "198.51.100.1", Zone::Internet, &["a.example"]);
+    let mut log = EgressLog::restore(&log.save());
+    call(&mut log, "198.51.100.2", Zone::Internet, &["a.example"]);
+
+    let drops = list(&mut log, &shop()).drops;
+    assert_eq!(Vec::from_iter(drops.iter().map(|drop| (&*drop.address, drop.packets))), [("198.51.100.2", 4)]);
+
+    log.forget(&shop(), NOW + RETENTION);
+    assert!(log.clients.is_empty());
+}
