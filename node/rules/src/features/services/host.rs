@@ -286,9 +286,12 @@ impl Host<'_> {
 
     /// Returns the chains that let only replies, published ports and the settings of `pontoon expose` through a link.
     ///
-    /// `input` and `forward` send each packet from a link to `from_link`. That chain accepts replies, neighbour
-    /// discovery and the ports of `--allow-in`, and drops the rest. `input` also closes the address of each link to
-    /// the other interfaces.
+    /// `input` and `forward` send each packet from a link to `from_link`. That chain accepts replies and the ports of
+    /// `--allow-in`, and drops the rest. `input` also accepts neighbour discovery, and closes the address of each link
+    /// to the other interfaces.
+    ///
+    /// A link must be no way past the egress rules. So a container cannot join another flow of the host, neither with a
+    /// foreign source nor with an error of ICMP.
     ///
     /// `forward` sends each packet towards a link to `transit`. That chain accepts open connections, translated
     /// connections and the clients of `--route-for`, and drops the rest. While the host awaits its engine, only open
@@ -302,18 +305,26 @@ impl Host<'_> {
         let admitted =
             if self.awaits_engine { String::new() } else { format!("\n        ct status dnat accept{transit}") };
         let neighbours = match dialect.family {
-            Family::V4 => "",
-            Family::V6 => "\n        icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
+            Family::V4 => String::new(),
+            Family::V6 => {
+                format!(
+                    "\n        iifname \"{links}\" icmpv6 type {{ nd-neighbor-solicit, nd-neighbor-advert }} accept"
+                )
+            }
         };
+        let ip = dialect.ip;
+        let subnets = self.subnets(dialect.family);
 
         format!(
             r#"
     chain from_link {{
-        ct state established,related accept{neighbours}{from_link}
+        ct state related ct original {ip} saddr != {subnets} ct reply {ip} saddr != {subnets} drop
+        {ip} saddr != {subnets} ct state != related fib saddr . iif oif missing drop
+        ct state established,related accept{from_link}
         drop
     }}
     chain input {{
-        type filter hook input priority 0; policy accept;
+        type filter hook input priority 0; policy accept;{neighbours}
         iifname "{links}" goto from_link{input}
     }}
     chain transit {{
