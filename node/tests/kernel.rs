@@ -18,6 +18,8 @@ mod guard;
 mod lab;
 #[path = "kernel/looping.rs"]
 mod looping;
+#[path = "kernel/outbound.rs"]
+mod outbound;
 #[path = "kernel/overlay.rs"]
 mod overlay;
 #[path = "kernel/repair.rs"]

@@ -6,8 +6,8 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 busybox=$target/engines/bookworm/usr/bin/busybox
-# Parts of the names of the scenarios.
-filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model}
+# Parts of the names of the scenarios, and of the node's kernel tests.
+filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model,outbound::}
 # For each kernel, in seconds.
 limit=${LIMIT:-2700}
 
@@ -43,15 +43,17 @@ boot() {
 }
 
 tests/run.sh
-tests=$(jq -r '."rust-binaries"."pontoon-tests::scenarios"."binary-path"' "$target/nextest/binaries.json")
+tests=$(jq -r '[."rust-binaries"["pontoon-node::kernel", "pontoon-tests::scenarios"]."binary-path"] | join(",")' \
+  "$target/nextest/binaries.json")
 
 for suite in "$@"; do
   kernel=$(realpath "$target/kernels/$suite") work=$target/kernels/$suite.run
   printf 'Linux %s (%s), in QEMU:\n' "$(ls "$kernel/lib/modules")" "$suite"
   initramfs "$kernel"
   start=$SECONDS
-  # The tests print this summary only if all have passed. A run without tests reports "0 passed".
-  if ! boot "$kernel" | tee "$work/output" || ! grep -q '^test result: ok. [1-9]' "$work/output"; then
+  # Each of the two programs prints this summary only if all its tests have passed. A run without tests reports "0 passed".
+  if ! boot "$kernel" | tee "$work/output" || ! grep -q '^test result: ok. [1-9]' "$work/output" \
+    || [ "$(grep -c '^test result: ok' "$work/output")" != 2 ]; then
     tail -n 20 "$work/console"
     printf 'A test on the kernel of %s failed, or the tests took more than %s s.\n' "$suite" "$limit" >&2
     exit 1

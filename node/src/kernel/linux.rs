@@ -38,8 +38,8 @@ pub struct Linux {
     pub(super) names: KernelNames,
     pub(super) host: Netlink,
     pub(super) host_tables: Tables,
-    /// Tables of the host for the ports of podman and CNI.
-    port_tables: Tables,
+    /// Tables of the host for the ports of podman and CNI. `None`: a pass has neither found nor desired them.
+    port_tables: Option<Tables>,
     /// Tables in our own namespace.
     overlay_tables: Option<Tables>,
     sandbox_tables: SandboxTables,
@@ -85,14 +85,14 @@ impl Linux {
     /// When a netlink socket cannot be opened.
     pub fn open(names: KernelNames) -> Result<Self, KernelError> {
         let host = Netlink::open().map_err(|error| KernelError::netlink("open a netlink socket")(error.into()))?;
-        let host_tables = Tables::open(&netns::current()?, names.table())?;
-        let port_tables = Tables::open(&netns::current()?, names.port_table())?;
+        let host_tables = Tables::on_host(&names, names.table())?;
+        let port_tables = Tables::on_host(&names, names.port_table())?;
 
         Ok(Self {
             names,
             host,
             host_tables,
-            port_tables,
+            port_tables: Some(port_tables),
             overlay_tables: None,
             sandbox_tables: SandboxTables::default(),
             flows: FlowCleaner::default(),

@@ -16,6 +16,7 @@ mod error;
 mod examine;
 mod facts;
 mod fast_path;
+pub(crate) mod gateway_ports;
 mod link;
 mod link_route;
 mod linux;
@@ -46,6 +47,7 @@ use std::net::IpAddr;
 
 pub(crate) use client::{ClientNamespace, client_namespace, client_namespace_inode, is_host_process, namespace_inode};
 pub(crate) use container_sockets::{MAX_SOCKETS, ipv6_only, listeners, sockets_in, unaccepted};
+pub(crate) use dns_redirect::Seal;
 pub(crate) use dns_redirect::catch::{Catch, CatchSockets, newest_process};
 pub use dns_redirect::{Program, Redirection, ResolverAccess, answer_from_docker};
 pub(crate) use echo::answer_times;
@@ -60,11 +62,13 @@ pub(crate) use neighbour::macs_on_host;
 pub(crate) use neighbour_limits::NeighbourLimits;
 pub(crate) use netns::{boot_id, set_engine_process};
 pub use netns::{in_overlay, in_sandbox, sandbox};
-pub(crate) use nft::dns_catch::CatchListener;
+pub(crate) use nft::dns_catch::{CatchListener, Detour};
 pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
     GuardReader, closed_inputs, filters, nft_crash, refuses_header_writes, table_use, trace, unanswered_flows,
 };
+#[doc(hidden)]
+pub use nft::{OutboundAlarm, OutboundFilter};
 pub(crate) use placed::{addresses_in, free_place, interfaces_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;

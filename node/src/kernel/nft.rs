@@ -6,7 +6,9 @@ mod docker_user;
 mod elements;
 mod firewall;
 mod flows;
+mod generation;
 mod listing;
+mod outbound;
 mod overflows;
 mod program;
 mod refusals;
@@ -21,14 +23,17 @@ use std::io;
 
 use pontoon_rules::dataplane::desired::Extent;
 use pontoon_rules::dataplane::firewall::{AWAITS_ENGINE, PortClients};
+use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::nft::{Elements, Family, Table};
 use pontoon_rules::reconcile::inputs::guard_table;
 
 pub use self::firewall::{ClearPackets, clear_packets};
 pub(super) use self::flows::FlowCleaner;
 pub(crate) use self::flows::unanswered::unanswered_flows;
+use self::generation::FilterTransactions;
 pub(super) use self::listing::counted_bytes;
 use self::listing::{Listing, Shape, digest};
+pub use self::outbound::{OutboundAlarm, OutboundFilter};
 pub(crate) use self::overflows::table_use;
 pub(super) use self::program::{chains, closed_to_links, last_refusals};
 pub(crate) use self::program::{closed_inputs, crash as nft_crash, filters};
@@ -153,6 +158,8 @@ pub(super) struct Tables {
     listings: BTreeMap<Family, Option<Listing>>,
     /// True if another program has changed rules since this flag was taken.
     pub(super) disturbed: bool,
+    /// Transactions that `generation` leaves out.
+    ignored: Option<FilterTransactions>,
     /// Clients that the host's firewall admits to the ports of podman and CNI.
     port_clients: PortClients,
 }
@@ -160,6 +167,11 @@ pub(super) struct Tables {
 impl Tables {
     pub(super) fn open(namespace: &File, name: String) -> Result<Self, KernelError> {
         Self::reopen(namespace, name, None)
+    }
+
+    /// Opens tables in the calling thread's namespace, whose listings outlast the changes of the egress filter.
+    pub(super) fn on_host(names: &KernelNames, name: String) -> Result<Self, KernelError> {
+        Ok(Self { ignored: Some(FilterTransactions::of(names)), ..Self::open(&netns::current()?, name)? })
     }
 
     /// Opens the tables with the generation and the listings of an earlier socket.
@@ -177,6 +189,7 @@ impl Tables {
                 generation,
                 listings,
                 disturbed: false,
+                ignored: None,
                 port_clients: PortClients::Nobody,
             })
         };
@@ -185,10 +198,14 @@ impl Tables {
 
     /// Forgets the listings unless the kernel has seen exactly `ours` transactions. Returns whether the listings stay.
     fn is_undisturbed(&mut self, ours: u64) -> Result<bool, KernelError> {
-        let now = self.socket.generation().map_err(failed("check whether rules have changed"))?;
+        let now = match &self.ignored {
+            Some(filter) => filter.other_generation(&mut self.socket),
+            None => self.socket.generation(),
+        };
+        let now = now.map_err(failed("check whether rules have changed"))?;
         let before = std::mem::replace(&mut self.generation, now);
 
-        let as_expected = before + ours == now;
+        let as_expected = before.wrapping_add(ours) == now;
         if !as_expected {
             self.listings.clear();
             self.disturbed = true;

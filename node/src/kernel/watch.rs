@@ -26,6 +26,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::marks::Topology;
+pub(super) use self::marks::changed_tables;
 use super::netns::{self, DIRECTORY};
 use super::socket::MAX_DATAGRAM_BYTES;
 use super::uapi::NFNLGRP_NFTABLES;
@@ -130,6 +131,9 @@ async fn listen(
         let Ok(received) = ready?.try_io(|socket| receive(socket.get_ref(), &mut buffer)) else { continue };
 
         match (received, subscriptions[position].origin) {
+            (Ok(datagram), Origin::Rules(Mark::Host)) => {
+                topology.on_host_rule_events(&buffer[..datagram.length], report)
+            }
             (Ok(_), Origin::Rules(mark)) => report(mark),
             (Ok(datagram), Origin::Host) => topology.on_host_events(&buffer[..datagram.length], report),
             (Ok(datagram), Origin::Overlay) => topology.on_overlay_events(&buffer[..datagram.length], report),
@@ -233,7 +237,7 @@ fn open(origin: Origin) -> io::Result<Subscription<OwnedFd>> {
 }
 
 #[allow(unsafe_code, reason = "tokio has no safe way to register a descriptor of a kind that it does not know")]
-fn register(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
+pub(super) fn register(descriptor: OwnedFd) -> io::Result<AsyncFd<OwnedFd>> {
     // SAFETY: the registered value owns the descriptor and never releases it. The descriptor therefore stays open and
     // unchanged while registered.
     Ok(unsafe { AsyncFd::register(descriptor) }?)

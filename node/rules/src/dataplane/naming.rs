@@ -39,6 +39,12 @@ impl KernelNames {
         format!("{}.ports", self.table())
     }
 
+    /// Returns the name of the host's tables for egress rules.
+    #[doc(hidden)]
+    pub fn egress_table(&self) -> String {
+        format!("{}.egress", self.table())
+    }
+
     /// Returns the comment that marks the daemon's rules in the chains of iptables.
     pub fn mark(&self) -> String {
         format!("pontoon:{}", self.netns)

@@ -74,7 +74,7 @@ pub(super) fn edits<'a>(from: &'a Elements, to: &'a Elements) -> Vec<Vec<Edit<'a
 }
 
 /// Returns the removals of the changed elements in `from`, and then the additions of the changed elements in `to`.
-fn transaction<'a>(changed: &[&'a Element], from: &Elements, to: &'a Elements) -> Vec<Edit<'a>> {
+pub(super) fn transaction<'a>(changed: &[&'a Element], from: &Elements, to: &'a Elements) -> Vec<Edit<'a>> {
     let mut edits = Vec::new();
     for &element in changed {
         if from.contains_key(element) {

@@ -3,6 +3,7 @@
 //! Each listing walks the table of the whole kernel for milliseconds. So the work has its own thread, and skips the
 //! containers that have never called the service, or in which a `survey` finds no flow that can move.
 
+pub(super) mod holders;
 mod survey;
 pub(super) mod unanswered;
 
@@ -149,7 +150,7 @@ impl Cleaner {
         let mut tcp_remains = false;
         for entry in entries.iter().filter(|entry| entry.is_stale(work, place)) {
             if with_tcp || entry.flow.port.protocol == Protocol::Udp {
-                entry.delete(&mut socket)?;
+                delete(&mut socket, &entry.answer)?;
             } else {
                 tcp_remains = true;
             }
@@ -185,21 +186,20 @@ impl TrackedFlow {
     fn backend_port(&self) -> Option<u16> {
         tuple_port(self.answer.bytes(CTA_TUPLE_REPLY), CTA_PROTO_SRC_PORT)
     }
+}
 
-    /// `conntrack -D`
-    fn delete(&self, socket: &mut Netfilter) -> io::Result<()> {
-        let family = if self.flow.address.is_ipv4() { NetfilterProtoFamily::IPv4 } else { NetfilterProtoFamily::IPv6 };
-        let attributes = vec![
-            DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, self.answer.bytes(CTA_TUPLE_ORIG).into()),
-            // With its id, the request cannot hit a newer entry.
-            DefaultNla::new(CTA_ID, self.answer.bytes(CTA_ID).into()),
-        ];
-        let deletion = ConntrackMessage::Other { message_type: ConntrackMessageType::Delete.into(), attributes };
+/// `conntrack -D`
+fn delete(socket: &mut Netfilter, entry: &Answer) -> io::Result<()> {
+    let attributes = vec![
+        DefaultNla::new(CTA_TUPLE_ORIG | NLA_F_NESTED, entry.bytes(CTA_TUPLE_ORIG).into()),
+        // With its id, the request cannot hit a newer entry.
+        DefaultNla::new(CTA_ID, entry.bytes(CTA_ID).into()),
+    ];
+    let deletion = ConntrackMessage::Other { message_type: ConntrackMessageType::Delete.into(), attributes };
 
-        match socket.exchange(&encode(family, 0, deletion.into())) {
-            Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-            _ => Ok(()),
-        }
+    match socket.exchange(&encode(entry.family(), 0, deletion.into())) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
+        _ => Ok(()),
     }
 }
 

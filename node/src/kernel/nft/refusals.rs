@@ -62,7 +62,7 @@ impl GuardReader {
 }
 
 /// Returns the time of the latest refusal. Each refusal gives its element the full lifetime again.
-fn last_refused(element: &[u8], now: Timestamp) -> Timestamp {
+pub(super) fn last_refused(element: &[u8], now: Timestamp) -> Timestamp {
     let remaining = Duration::from_millis(number(nested(element, &[NFTA_SET_ELEM_EXPIRATION]).unwrap_or_default()));
     let age = REFUSAL_LIFE.saturating_sub(remaining);
     Timestamp(now.0.saturating_sub(millis(age)))

@@ -108,7 +108,10 @@ impl Netfilter {
     }
 
     /// Like [`Self::commit`], but each change has its own family.
-    fn commit_in(&mut self, changes: impl Iterator<Item = (NetfilterProtoFamily, NfTablesMessage)>) -> io::Result<()> {
+    pub(super) fn commit_in(
+        &mut self,
+        changes: impl Iterator<Item = (NetfilterProtoFamily, NfTablesMessage)>,
+    ) -> io::Result<()> {
         let mut batch = encode(NetfilterProtoFamily::Unspec, 0, ControlMessage::BatchBegin.into());
         for (family, change) in changes {
             let flags = if matches!(change, NfTablesMessage::NewSetElement(_)) { NLM_F_CREATE } else { 0 };
@@ -193,7 +196,7 @@ pub(super) fn encode(family: NetfilterProtoFamily, flags: u16, message: Netfilte
     bytes
 }
 
-fn protocol(family: Family) -> NetfilterProtoFamily {
+pub(super) fn protocol(family: Family) -> NetfilterProtoFamily {
     match family {
         Family::Ip => NetfilterProtoFamily::IPv4,
         Family::Ip6 => NetfilterProtoFamily::IPv6,

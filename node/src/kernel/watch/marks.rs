@@ -97,6 +97,18 @@ fn table_name(payload: &[u8]) -> Option<&[u8]> {
     attribute(payload.get(NFGENMSG_BYTES..)?, NFTA_TABLE_NAME)?.strip_suffix(b"\0")
 }
 
+/// Returns the table of each event of nftables in a datagram. The event that ends a transaction has no table.
+pub(in crate::kernel) fn changed_tables(mut datagram: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let events = std::iter::from_fn(move || {
+        let event = NetlinkBuffer::new_checked(datagram).ok()?;
+        datagram = after_message(datagram, event.length());
+        Some(event)
+    });
+
+    let changes = events.filter(|event| nfnl_msg_type(event.message_type()) != libc::NFT_MSG_NEWGEN);
+    changes.map(|event| table_name(event.payload()).unwrap_or_default())
+}
+
 /// Follows an event of a link. Returns whether the link is down or gone.
 fn follow(links: &mut KnownLinks, message: Option<RouteNetlinkMessage>) -> bool {
     // The bridge's own events about a port have another family, and lack most attributes.
@@ -177,6 +189,14 @@ impl Topology {
                 self.endpoints_in(namespace).for_each(report);
                 return;
             }
+        }
+    }
+
+    /// Reports changed rules of the host. The egress filter has its own writer, and changes with each new DNS answer.
+    pub(super) fn on_host_rule_events(&self, datagram: &[u8], report: &impl Fn(Mark)) {
+        let filter = self.names.egress_table();
+        if changed_tables(datagram).any(|table| table != filter.as_bytes()) {
+            report(Mark::Host);
         }
     }
 

@@ -1,0 +1,45 @@
+//! The host's tracked flows of some containers, by their addresses on a gateway bridge.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::IpAddr;
+
+use netlink_packet_core::NLM_F_DUMP;
+use netlink_packet_netfilter::NetfilterProtoFamily;
+use netlink_packet_netfilter::conntrack::ConntrackMessage;
+
+use super::{delete, tuple_address};
+use crate::kernel::nft::socket::{Answer, Netfilter, encode};
+use crate::kernel::uapi::{
+    CTA_IP_V4_DST, CTA_IP_V4_SRC, CTA_IP_V6_DST, CTA_IP_V6_SRC, CTA_TUPLE_ORIG, CTA_TUPLE_REPLY,
+};
+
+/// Returns the source and the destination of each flow from these clients: `conntrack -L -s ADDRESS`.
+pub(in crate::kernel::nft) fn calls(
+    socket: &mut Netfilter,
+    clients: &BTreeSet<IpAddr>,
+) -> io::Result<BTreeSet<(IpAddr, IpAddr)>> {
+    let found = socket.exchange_with(&listing(), |entry| {
+        let client = sender(&entry, CTA_TUPLE_ORIG).filter(|client| clients.contains(client))?;
+        Some((client, tuple_address(entry.bytes(CTA_TUPLE_ORIG), CTA_IP_V4_DST, CTA_IP_V6_DST)?))
+    })?;
+    Ok(found.into_iter().collect())
+}
+
+/// Deletes the flows whose client or server has one of these addresses: `conntrack -D -s ADDRESS`, and with `-r`.
+pub(in crate::kernel::nft) fn forget(socket: &mut Netfilter, addresses: &BTreeSet<IpAddr>) -> io::Result<()> {
+    let entries = socket.exchange_with(&listing(), |entry| {
+        let ends = [CTA_TUPLE_ORIG, CTA_TUPLE_REPLY].map(|direction| sender(&entry, direction));
+        ends.iter().flatten().any(|end| addresses.contains(end)).then_some(entry)
+    })?;
+    entries.iter().try_for_each(|entry| delete(socket, entry))
+}
+
+fn listing() -> Vec<u8> {
+    encode(NetfilterProtoFamily::Unspec, NLM_F_DUMP, ConntrackMessage::Get(Vec::new()).into())
+}
+
+/// Returns the source of the packets in one direction of a flow.
+fn sender(entry: &Answer, direction: u16) -> Option<IpAddr> {
+    tuple_address(entry.bytes(direction), CTA_IP_V4_SRC, CTA_IP_V6_SRC)
+}
