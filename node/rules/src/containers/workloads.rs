@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::level::BLOCKS;
 use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
 use pontoon_model::workload::Workload;
@@ -154,6 +155,11 @@ fn used_keys(state: &State) -> BTreeMap<NetworkId, BTreeSet<String>> {
     }
     for rule in state.rules.values() {
         used.entry(rule.network).or_default().extend(rule.from.keys().chain(rule.to.keys()).map(str::to_owned));
+    }
+
+    // A job of `compose run` can end before the engine reports its labels, and a suggested rule must select its service.
+    for network in state.networks.values().filter(|network| network.egress_mode() != PolicyMode::Off) {
+        used.entry(network.id).or_default().insert(compose::ONE_OFF.to_owned());
     }
 
     // Replicas have the same label, and the set lets that label be parsed once.
