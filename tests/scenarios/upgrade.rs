@@ -124,6 +124,9 @@ fn old_daemons_of_a_lower_feature_level_prevent_newer_features() -> Result<()> {
             "network set n --discover traefik.",
             "network create e --label pontoon.policy=enforce",
             "network set n --label pontoon.policy=enforce",
+            "policy mode n audit --egress",
+            "policy allow n --from web --out internet",
+            "network create e --label pontoon.egress=enforce",
         ] {
             cluster.cli(1).refuses(line, "FEATURE_LEVEL", &["h1"])?;
         }

@@ -124,7 +124,7 @@ fn check_labels(cluster: &Cluster, far: &FarSide, engine: &Docker, host: usize) 
 
 /// Returns the project `shop` of a host. Its job calls both addresses as its first act.
 fn shop(cluster: &Cluster, host: usize, mode: &str, subnets: &[&str]) -> Result<Project> {
-    let calls = format!("wget -qO- -T3 {FORBIDDEN}; wget -qO- -T3 {ALLOWED}");
+    let calls = format!("wget -qO- {FORBIDDEN}; wget -qO- {ALLOWED}");
     let labels = json!({ "pontoon.allow-out": format!("{ALLOWED}:80") });
     let job = json!({ "image": IMAGE, "entrypoint": ["sh", "-c", calls], "labels": labels });
 
