@@ -21,13 +21,12 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::watch;
 use pontoon_store::tasks::Task;
 use tokio::task::JoinHandle;
-use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
 
 use crate::daemon::Daemon;
 use crate::discovery::report::ListingWriter;
 use crate::identity::lost::LostNodes;
-use crate::identity::{DROPS, EVENTS, JOURNAL, Membership, TunnelFolder};
+use crate::identity::{DROPS, EGRESS_DROPS, EVENTS, JOURNAL, Membership, TunnelFolder};
 use crate::kernel::{self, KernelError, Linux};
 use crate::member::containers::creation::TableCreation;
 use crate::member::containers::ipv6::Ipv6Switches;
@@ -39,7 +38,8 @@ use crate::member::monitors::relay::{self, ChosenPaths, PathChooser};
 use crate::member::monitors::switching::Switching;
 use crate::member::monitors::tunnel_name::TunnelName;
 use crate::member::monitors::tunnels::TunnelTests;
-use crate::member::monitors::{clock, drops, holders, hosts, lost, nat, path_mtu, probe, report};
+use crate::member::monitors::{clock, drops, egress_drops, holders, hosts, lost, nat, path_mtu, probe, report};
+use crate::member::outbound::{self, guarded::GuardedKernel};
 use crate::member::{Background, CarriedState, Member, events};
 use crate::periodic::{Periodic, repeat};
 use crate::reconcile::{self, StateSource};
@@ -49,8 +49,6 @@ use crate::{cni, diagnosis, discovery, dns, docker, podman, runtime, services};
 /// Maximum time that the reconcile loop waits before the first pass, until the whole log is applied. An election takes
 /// up to a second.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// Interval of the searches for podman and CNI, on a host without them.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Source of the state for the reconcile loop.
 struct Source {
@@ -124,6 +122,7 @@ pub(crate) fn start(
 ) -> Result<Arc<Member>, KernelError> {
     let tunnel_keys = TunnelFolder::of(&daemon.config.data_dir);
     let linux = open_kernel(daemon)?.with_tunnel_keys(tunnel_keys.clone());
+    let kernel = GuardedKernel { linux, outbound: carried.outbound.clone() };
 
     let changes = carried.containers.changes();
     let paths = Arc::<ChosenPaths>::default();
@@ -138,19 +137,20 @@ pub(crate) fn start(
         revision: AtomicU64::new(0),
     });
     let (reconciler, reconcile_loop) =
-        reconcile::new(linux, daemon.config.names(), source, changes, Arc::default(), daemon.tasks.task("reconcile"));
+        reconcile::new(kernel, daemon.config.names(), source, changes, Arc::default(), daemon.tasks.task("reconcile"));
     // The replica can be older than the kernel, after a change of the role or a crash. The kernel must not go back.
     let reconcile_loop = reconcile_loop.not_before(carried.reached.max(tunnel_keys.confirmed(membership.cluster)));
 
     let stop = CancellationToken::new();
     let member = Arc::new(Member::new(membership, store, carried, reconciler, paths, stop.clone()));
+    member.outbound.follow(&member);
 
     let preparation = prepare_first_pass(member.clone(), daemon.config.names());
     let stop_loop = stop.clone();
     let reconcile = tokio::spawn(async move {
         stop_loop.run_until_cancelled(preparation).await;
         // The loop also runs after a stop, because the loop returns the handle of the kernel.
-        reconcile_loop.run(stop_loop).await
+        reconcile_loop.run(stop_loop).await.linux
     });
 
     let mut others = spawn_for_host(daemon, &member, stop);
@@ -191,6 +191,7 @@ fn spawn_for_host(daemon: &Daemon, member: &Arc<Member>, stop: CancellationToken
         spawn_loop(member, tasks.task("nat"), nat::run(member.clone(), daemon.slot.clone())),
         spawn(probe::run(member.clone(), names.clone(), tasks.task("probe"))),
         spawn_loop(member, tasks.task("drops"), drops::run(member.clone(), names.clone(), drops_file)),
+        spawn(egress_drops::keep_in(member.clone(), daemon.config.data_dir.join(EGRESS_DROPS))),
         spawn_loop(member, tasks.task("hosts"), hosts::run(member.clone(), daemon.slot.clone())),
         spawn_loop(
             member,
@@ -240,6 +241,7 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
         spawn_periodic(member, tasks.task("containers"), Reporter::new(member.clone())),
         spawn_loop(member, tasks.task("holders"), holders::run(member.clone(), daemon.slot.clone())),
         spawn_loop(member, tasks.task("traces"), diagnosis::traces::sweep(member.clone(), daemon.config.names())),
+        spawn(outbound::task::run(member.clone(), tasks.clone(), note_caught_queries)),
         spawn(sharing::run(member.clone(), daemon.slot.clone(), tasks.task("sharing"))),
         spawn_loop(member, tasks.task("announcer"), announcer::run(member.clone(), daemon.config.names())),
     ];
@@ -264,7 +266,9 @@ fn spawn_for_containers(daemon: &Arc<Daemon>, member: &Arc<Member>) -> Vec<JoinH
 
 /// Runs the tasks for podman and CNI, from the moment at which the host has one of them.
 async fn run_for_runtimes(daemon: Arc<Daemon>, member: Arc<Member>) {
-    if member.unless_stopped(wait_for_runtime(&member)).await.is_none() {
+    let folders = [podman::folders(), cni::folders()].concat();
+    let search = runtime::search::wait_for_runtime(&member, &folders, || podman::is_set_up() || cni::is_set_up());
+    if member.unless_stopped(search).await.is_none() {
         return;
     }
 
@@ -282,16 +286,11 @@ async fn run_for_runtimes(daemon: Arc<Daemon>, member: Arc<Member>) {
     join_all(spawned).await;
 }
 
-/// Waits until the host has podman or CNI, or until a plugin has called.
-async fn wait_for_runtime(member: &Member) {
-    let has_rows = || member.table().current().runtime_rows().next().is_some() || dns::caught::is_wanted(member);
-
-    while !has_rows() && !podman::is_set_up() && !cni::is_set_up() {
-        if timeout(SEARCH_INTERVAL, member.containers.has_runtime.wait()).await.is_ok() {
-            break;
-        }
+/// Wakes [`run_for_runtimes`] if an egress mode makes the daemon catch the queries of a container of `pontoon attach`.
+fn note_caught_queries(member: &Member) {
+    if !member.containers.has_runtime.initialized() && dns::caught::is_wanted(member) {
+        member.containers.note_runtime();
     }
-    member.containers.note_runtime();
 }
 
 /// Starts the tasks that the containers of any engine need.

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use tracing::warn;
 
 use super::driver::parse_address;
+use super::gateway;
 use super::identity::Joining;
 use super::network::network_of_engine;
 use super::wire::{self, Interface, InterfaceName};
@@ -21,6 +22,7 @@ use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::endpoints::attach;
 use crate::start::Starting;
+use crate::{dns, kernel};
 
 /// Option with the name of an interface. A plugin cannot set the name (moby: daemon/libnetwork/drivers/remote).
 const IFNAME: &str = "com.docker.network.endpoint.ifname";
@@ -134,11 +136,46 @@ pub(super) async fn join(
     let routes = multicast_routes(&member, &endpoint, &request.sandbox_key);
     // Register the container's network namespace now: the container may send DNS queries before the cluster knows the
     // namespace.
-    member.local_endpoints.joins(endpoint.id, &request.endpoint_id, request.sandbox_key);
+    member.local_endpoints.joins(endpoint.id, &request.endpoint_id, request.sandbox_key.clone());
+    restrict(daemon, &member, &endpoint, caller).await.inspect_err(|_| member.local_endpoints.leaves(endpoint.id))?;
 
     let internal = member.view().networks.get(&endpoint.network).is_some_and(|network| network.internal);
+    if !internal {
+        gateway::announce_port(&daemon.engine, &member, request.sandbox_key, caller);
+    }
+
     let name = InterfaceName { src_name: daemon.config.names().offer(endpoint.id), dst_prefix: "eth" };
     Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
+}
+
+/// Puts a joining container under its egress rules, if it has any. The engine creates the gateway port afterwards.
+async fn restrict(
+    daemon: &Daemon,
+    member: &Member,
+    endpoint: &Endpoint,
+    caller: Option<i32>,
+) -> Result<(), DaemonError> {
+    if member.outbound.is_enforced(endpoint.id) {
+        gateway::check_bridge(&daemon.engine)?;
+
+        // At a boot, the filter must open the sandboxes before the sync loop knows the engine.
+        if let Some(caller) = caller {
+            kernel::set_engine_process(caller);
+        }
+    }
+
+    member.outbound.admit(endpoint).await?;
+    dns::wait_restricted(&daemon.names, member, endpoint).await
+}
+
+/// Binds or releases the gateway port of a container. Since version 28, an engine asks for the details of an endpoint
+/// when that port exists, and before the container's process starts.
+pub(super) async fn finish_join(daemon: &Daemon, request: &wire::EndpointRef) -> Result<(), DaemonError> {
+    let Some(member) = daemon.try_member() else { return Ok(()) };
+    member.outbound.refresh().await;
+
+    let Ok(Some(endpoint)) = known_endpoint(&member, request) else { return Ok(()) };
+    dns::wait_restricted(&daemon.names, &member, &endpoint).await
 }
 
 /// Waits until the interface of an endpoint exists. Runs a pass, unless the pass of [`create_endpoint`] has created the
@@ -196,6 +233,8 @@ pub(super) async fn end_endpoint(daemon: &Daemon, request: wire::EndpointRef) ->
     member.local_endpoints.leaves(endpoint.id);
 
     member.table().record_stop(&endpoint).await?;
+    // The engine gives the address on its gateway bridge to the next container at once.
+    member.outbound.refresh().await;
     member.table().wait_reported(&endpoint).await;
     Ok(())
 }

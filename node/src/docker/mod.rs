@@ -20,6 +20,7 @@
 //! - `runs`: single containers, for `pontoon why`
 //! - `plugin`: plugin socket
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
+//! - `gateway`: the addresses on `docker_gwbridge`, for the egress filter
 //! - `identity`: names and labels of a container before it runs
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `start`: addresses for a container; `starter` finds its name
@@ -44,6 +45,7 @@ mod endpoint;
 mod engine;
 mod exits;
 pub(crate) mod foreign;
+mod gateway;
 mod identity;
 mod ignored;
 mod inspections;
@@ -84,6 +86,8 @@ pub(crate) use options::settings as network_settings;
 pub(crate) use plugin::{PluginListener, serve};
 pub(crate) use sync::run;
 
+use pontoon_proto::UNANSWERED;
+
 /// Name of the network driver and of the IPAM driver.
 pub(crate) const DRIVER: &str = "pontoon";
 /// Label with the id of the cluster's network. Docker Compose compares a network with the compose file, but ignores
@@ -98,5 +102,3 @@ pub(crate) const NETWORK_OPTION: &str = "pontoon.network";
 pub(crate) const CLUSTER_OPTION: &str = "pontoon.cluster";
 /// Option of Docker's drivers for the MTU of a network.
 const DRIVER_MTU: &str = "com.docker.network.driver.mtu";
-/// Part of the errors for requests that may succeed later. The engine stores the error of a container's failed start.
-const UNANSWERED: &str = "Pontoon cannot answer now: ";

@@ -213,7 +213,6 @@ fn fixed(method: &str) -> Option<Value> {
         "IpamDriver.GetDefaultAddressSpaces" => {
             json!({ "LocalDefaultAddressSpace": DRIVER, "GlobalDefaultAddressSpace": DRIVER })
         }
-        "NetworkDriver.EndpointOperInfo" => json!({ "Value": {} }),
         // No action: this node learns of other nodes from the Raft log.
         "NetworkDriver.DiscoverNew" | "NetworkDriver.DiscoverDelete" => json!({}),
         _ => return None,
@@ -226,6 +225,12 @@ async fn dispatch(driver: &Driver, method: &str, body: &[u8], caller: Option<i32
     let Driver { daemon, replay, releases } = driver;
     if let Some(value) = fixed(method) {
         return Ok(value);
+    }
+
+    // The answer needs neither the request nor a membership.
+    if method == "NetworkDriver.EndpointOperInfo" {
+        endpoint::finish_join(daemon, &read(method, body).unwrap_or_default()).await?;
+        return Ok(json!({ "Value": {} }));
     }
 
     // A starting engine must get its subnets also from a daemon that is slow to resume.

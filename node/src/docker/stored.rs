@@ -2,19 +2,30 @@
 //! are no stable interface, so each reader returns `None` for a form that it does not know.
 
 use std::fs;
+use std::io::Read;
+use std::net::IpAddr;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
+use ipnet::IpNet;
 use memchr::memmem;
 use pontoon_store::model::object::Labels;
 use serde::Deserialize;
+use serde_json::Value;
 
 use super::listed::NetworkSettings;
 use super::wire::none_is_empty;
+use crate::dns::EngineFiles;
+use crate::engine::EngineFacts;
 
 /// File below the engine's folder that the engine keeps open, from before the first start of a container.
 const OPEN_FILE: &str = "volumes/metadata.db";
 /// Database with the sandboxes. Each is a JSON object that begins with its own id and its container's id.
 const SANDBOXES: &str = "network/files/local-kv.db";
+/// Configuration of an engine without the option `--config-file`.
+const DEFAULT_CONFIG: &str = "/etc/docker/daemon.json";
+/// File with the id of the engine's process.
+const PID_FILE: &str = "/run/docker.pid";
 /// Length of the id of a container or a sandbox, in hexadecimal digits.
 pub(super) const ID_LENGTH: usize = 64;
 /// Text between the two ids of a sandbox.
@@ -60,6 +71,70 @@ impl StoredContainer {
     }
 }
 
+/// The files of a running engine.
+#[derive(Debug)]
+pub(super) struct StoredEngine {
+    pub(super) facts: Arc<EngineFacts>,
+    /// Id of the engine's process, or 1 if systemd has opened the engine's socket.
+    pub(super) process: i32,
+}
+
+impl StoredEngine {
+    fn process(&self) -> i32 {
+        let recorded = || fs::read_to_string(PID_FILE).ok()?.trim().parse().ok();
+        if self.process == 1 { recorded().unwrap_or(1) } else { self.process }
+    }
+
+    fn container_file(&self, container: &str, name: &str) -> Option<Value> {
+        let read = |folder: PathBuf| read_json(folder.join("containers").join(container).join(name));
+        let known_folder = self.facts.root.lock().clone();
+        known_folder.and_then(read).or_else(|| read(folder_of(self.process())?))
+    }
+
+    /// Returns the engine's own name servers. The engine takes them from its arguments or from its file, never from both.
+    fn default_servers(&self) -> Vec<IpAddr> {
+        let process = self.process();
+        let arguments = fs::read_to_string(format!("/proc/{process}/cmdline")).unwrap_or_default();
+        let path = option_values(&arguments, "--config-file").pop().unwrap_or(DEFAULT_CONFIG);
+        let start = if path.starts_with('/') { "root" } else { "cwd" };
+        let config = read_json(format!("/proc/{process}/{start}/{path}")).or_else(|| read_json(path));
+
+        let given = option_values(&arguments, "--dns").into_iter().flat_map(|list| list.split(','));
+        given.filter_map(|text| text.parse().ok()).chain(addresses_in(&config.unwrap_or_default()["dns"])).collect()
+    }
+}
+
+impl EngineFiles for StoredEngine {
+    fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>> {
+        let own = addresses_in(&self.container_file(container, "hostconfig.json")?["Dns"]);
+        Some(if own.is_empty() { self.default_servers() } else { own })
+    }
+
+    fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr> {
+        let stored = self.container_file(container, "config.v2.json").unwrap_or_default();
+        let settings = &stored["NetworkSettings"]["Networks"][network];
+        ["IPAddress", "GlobalIPv6Address"].iter().filter_map(|key| settings[key].as_str()?.parse().ok()).collect()
+    }
+}
+
+fn read_json(path: impl AsRef<Path>) -> Option<Value> {
+    serde_json::from_slice(&fs::read(path).ok()?).ok()
+}
+
+fn addresses_in(list: &Value) -> Vec<IpAddr> {
+    list.as_array().into_iter().flatten().filter_map(|text| text.as_str()?.parse().ok()).collect()
+}
+
+/// Returns the values of an option. A zero byte ends each argument.
+fn option_values<'a>(arguments: &'a str, option: &str) -> Vec<&'a str> {
+    let pairs = arguments.split('\0').zip(arguments.split('\0').skip(1));
+    let values = pairs.filter_map(|(word, next)| match word.strip_prefix(option)? {
+        "" => Some(next),
+        rest => rest.strip_prefix('='),
+    });
+    values.collect()
+}
+
 /// Returns the folder of the engine with a process id. Blocks.
 pub(super) fn folder_of(pid: i32) -> Option<PathBuf> {
     let process = PathBuf::from(format!("/proc/{pid}"));
@@ -98,9 +173,68 @@ fn container_id(database: &[u8], sandbox: &str) -> Option<String> {
     })
 }
 
+/// The interface of a sandbox on the gateway bridge.
+#[derive(Debug, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) struct GatewayInterface {
+    /// Name of the interface until the engine moves it into the sandbox.
+    pub(super) src_name: String,
+    pub(super) mac: String,
+    pub(super) addr: IpNet,
+    pub(super) addrv6: Option<IpNet>,
+}
+
+/// Reads the gateway interface of the sandbox with the file `netns`. Blocks.
+pub(super) fn gateway_interface(folder: &Path, netns: &str) -> Option<GatewayInterface> {
+    let sandbox = Path::new(netns).file_name()?.to_str()?;
+
+    // A read during a write could join the parts of two records.
+    let search = || find_gateway_interface(&fs::read(folder.join(SANDBOXES)).ok()?, sandbox);
+    search().filter(|found| search().as_ref() == Some(found))
+}
+
+/// An endpoint is a JSON object with sorted keys. The keys before `ep_iface` depend on the version.
+fn find_gateway_interface(database: &[u8], sandbox: &str) -> Option<GatewayInterface> {
+    #[derive(Deserialize)]
+    struct StoredEndpoint {
+        ep_iface: GatewayInterface,
+        name: String,
+        sandbox: String,
+    }
+
+    let owner = format!(r#""sandbox":"{sandbox}"#);
+    memmem::find_iter(database, &owner).find_map(|position| {
+        let start = memmem::rfind(&database[..position], br#""ep_iface":"#)?;
+        let mut record = serde_json::Deserializer::from_reader(b"{".as_slice().chain(&database[start..]));
+
+        let found = StoredEndpoint::deserialize(&mut record).ok()?;
+        (found.name.strip_prefix("gateway_") == Some(sandbox) && found.sandbox.starts_with(sandbox))
+            .then_some(found.ep_iface)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_whole_record_of_the_sandbox_names_its_gateway_interface() {
+        let record = |name: &str, sandbox: &str| {
+            let interface = format!(r#"{{"addr":"172.18.0.2/16","mac":"02:42:ac:12:00:02","srcName":"{name}"}}"#);
+            format!(r#"{{"anonymous":true,"ep_iface":{interface},"name":"{name}","sandbox":"{sandbox:0<64}"}}"#)
+        };
+        let database = [record("gateway_aa00", "aa"), record("web", "bb"), record("gateway_bb00", "bb")].join("\0\0");
+
+        assert_eq!(find_gateway_interface(database.as_bytes(), "bb00").unwrap().src_name, "gateway_bb00");
+        for length in 0..database.len() {
+            assert_eq!(find_gateway_interface(&database.as_bytes()[..length], "bb00"), None);
+        }
+    }
+
+    #[test]
+    fn an_option_has_its_value_in_the_same_argument_or_in_the_next() {
+        assert_eq!(option_values("dockerd\0--dns\0a\0--dns-search=b\0--dns=c\0", "--dns"), ["a", "c"]);
+    }
 
     #[test]
     fn only_a_whole_record_of_the_sandbox_names_its_container() {

@@ -26,7 +26,7 @@ use super::exits::{ExitQueue, ended_backends};
 use super::inspections::Inspections;
 use super::listed::Event;
 use super::scan::{Runs, Scan, complete};
-use super::{foreign, ignored, inventory};
+use super::{foreign, gateway, ignored, inventory};
 
 /// Interval between full scans of the engine. The engine drops events for a slow subscriber.
 pub(super) const SCAN_INTERVAL: Duration = Duration::from_secs(30);
@@ -127,6 +127,7 @@ impl<'a> EngineWatcher<'a> {
             }
             is_news
         });
+        member.outbound.note_engine(now.clone());
     }
 
     /// Returns the engine's ids of the cluster's networks, also of the removed copies that will return.
@@ -165,6 +166,7 @@ impl<'a> EngineWatcher<'a> {
             failure = self.keep_scanning() => failure,
             failure = inventory::follow(self.sync, self.engine, self.scans()) => failure,
             never = self.warn_of_ignored_settings() => Ok(never),
+            never = gateway::confirm_senders(&self.sync.member, &self.sync.socket) => Ok(never),
             never = self.exits.follow(self.engine, &self.sync.member, ended) => Ok(never),
         }
     }

@@ -212,7 +212,7 @@ pub(super) fn is_on_link(net: IpNet) -> bool {
 }
 
 /// Returns whether a route is a part of a default route, such as 0.0.0.0/1 of a VPN.
-fn is_default(destination: IpNet) -> bool {
+pub(super) fn is_default(destination: IpNet) -> bool {
     destination.prefix_len() <= MAX_DEFAULT_PREFIX
 }
 
@@ -276,7 +276,7 @@ pub(super) fn is_docker_name(name: &str) -> bool {
 
 /// Returns whether an address or subnet is link-local, multicast or loopback. Such addresses are not routed to other
 /// hosts.
-fn is_local(net: IpNet) -> bool {
+pub(super) fn is_local(net: IpNet) -> bool {
     match net {
         IpNet::V4(net) => net.addr().is_link_local() || net.addr().is_multicast() || net.addr().is_loopback(),
         IpNet::V6(net) => net.addr().is_unicast_link_local() || net.addr().is_multicast() || net.addr().is_loopback(),

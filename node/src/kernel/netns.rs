@@ -24,7 +24,7 @@ pub(super) const DIRECTORY: &str = "/run/netns";
 /// Maximum number of links, addresses or routes in a container's namespace. Above the limit, the namespace is not
 /// inspected: a container with `NET_ADMIN` can create any number, and reading 10,000 entries takes about 10 ms of each
 /// pass.
-const SANDBOX_ENTRIES: usize = 10_000;
+pub(super) const SANDBOX_ENTRIES: usize = 10_000;
 
 /// Magic number of the file system for namespace files (linux/magic.h: NSFS_MAGIC).
 const NSFS_MAGIC: i64 = 0x6e73_6673;

@@ -1,6 +1,6 @@
 //! Removes a cluster from this host.
 
-use super::clean_up;
+use super::{clean_up, remove_egress_filter};
 use crate::daemon::Daemon;
 use crate::dns;
 use crate::docker;
@@ -18,7 +18,7 @@ pub(super) async fn clean_host(
     networks: &[String],
 ) -> Result<Vec<String>, DaemonError> {
     let mut warnings = Vec::new();
-    let leftovers = match linux {
+    let mut leftovers = match linux {
         Some(linux) => clean_up(linux).await,
         None => vec!["the bridges and interfaces of this node still exist".to_owned()],
     };
@@ -34,6 +34,7 @@ pub(super) async fn clean_host(
         }
     }
     warnings.extend(podman::clean_up());
+    leftovers.extend(remove_egress_filter(daemon).await);
     data.leave(!leftovers.is_empty())?;
 
     if !leftovers.is_empty() {

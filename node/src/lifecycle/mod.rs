@@ -39,6 +39,7 @@ use crate::kernel::{self, Linux};
 use crate::member::containers::Containers;
 use crate::member::endpoints::journal;
 use crate::member::endpoints::local::LocalEndpoints;
+use crate::member::outbound::{self, Outbound};
 use crate::member::{CarriedState, Member};
 use crate::{background, host};
 pub(crate) use address::advertise_address;
@@ -97,6 +98,16 @@ async fn clean_up(mut linux: Linux) -> Vec<String> {
     failures.iter().map(|error| format!("could not remove an object from this host: {error}")).collect()
 }
 
+/// Removes the egress filter, which outlasts [`clean_up`] for a rejoin. Returns the failure.
+async fn remove_egress_filter(daemon: &Daemon) -> Option<String> {
+    let data_dir = daemon.config.data_dir.clone();
+    let names = daemon.config.names();
+
+    let removed = tokio::task::spawn_blocking(move || outbound::remove(&data_dir, &names)).await;
+    let error = removed.unwrap_or_else(|error| Err(DaemonError::bug(error.to_string()))).err()?;
+    Some(format!("could not remove the egress filter from this host: {error}"))
+}
+
 /// Resumes the membership that the data folder records.
 pub async fn resume(daemon: &Arc<Daemon>) -> Result<(), DaemonError> {
     let mut data = lock_data_dir(daemon).await?;
@@ -136,7 +147,8 @@ async fn resume_as(daemon: &Arc<Daemon>, data: &mut DataDir, membership: Members
 
 /// Repeats the cleanup that failed when this node left its cluster.
 async fn clean_up_later(daemon: &Daemon, data: &mut DataDir) -> Result<(), DaemonError> {
-    let failures = clean_up(Linux::open(daemon.config.names())?).await;
+    let mut failures = clean_up(Linux::open(daemon.config.names())?).await;
+    failures.extend(remove_egress_filter(daemon).await);
     if failures.is_empty() {
         info!("removed the remaining objects of a former cluster from this host");
         return Ok(data.cleaned()?);
@@ -170,6 +182,7 @@ fn start_member(daemon: &Arc<Daemon>, data: &mut DataDir, store: Store) -> Resul
         local_endpoints,
         warnings: Arc::default(),
         events: Arc::default(),
+        outbound: Arc::new(Outbound::open(&daemon.config.data_dir, membership.cluster, daemon.config.names())),
         reached: data.reached(),
     };
 

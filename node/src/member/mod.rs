@@ -7,6 +7,7 @@ pub(crate) mod events;
 pub(crate) mod leader;
 pub(crate) mod monitors;
 pub(crate) mod objects;
+pub(crate) mod outbound;
 pub mod read;
 pub(crate) mod rollback;
 pub(crate) mod vote;
@@ -66,6 +67,8 @@ pub struct Member {
     repairs: Mutex<Repairs>,
     pub(crate) warnings: ThreadSafe<Arc<warnings::Warnings>>,
     pub(crate) events: ThreadSafe<Arc<events::Events>>,
+    /// The egress filter.
+    pub(crate) outbound: ThreadSafe<Arc<outbound::Outbound>>,
     pub(crate) monitors: ThreadSafe<monitors::Monitors>,
     /// True once the member knows enough after its start to tell tools which containers run.
     pub(crate) has_caught_up: AtomicBool,
@@ -88,6 +91,8 @@ pub(crate) struct CarriedState {
     pub(crate) warnings: Arc<warnings::Warnings>,
     /// Events of this node.
     pub(crate) events: Arc<events::Events>,
+    /// The egress filter.
+    pub(crate) outbound: Arc<outbound::Outbound>,
 }
 
 /// Repairs in this node's container engine: networks and connections that Docker had lost and that pontoond restored.
@@ -142,6 +147,7 @@ impl Member {
             repairs: Mutex::default(),
             warnings: ThreadSafe::new(carried.warnings),
             events: ThreadSafe::new(carried.events),
+            outbound: ThreadSafe::new(carried.outbound),
             monitors: ThreadSafe::new(monitors::Monitors::new(paths)),
             has_caught_up: AtomicBool::new(false),
             stop,
@@ -227,6 +233,7 @@ impl Member {
             local_endpoints: self.local_endpoints.clone(),
             warnings: self.warnings.clone(),
             events: self.events.clone(),
+            outbound: self.outbound.clone(),
             reached,
         }
     }

@@ -163,6 +163,7 @@ async fn add_row(
 async fn connect(starting: &Starting<'_>, endpoint: &Endpoint) -> Result<(), DaemonError> {
     let Starting { daemon, member, .. } = *starting;
     let report = member.reconciler.pass_for([endpoint.id]).await?;
+    member.outbound.admit(endpoint).await?;
     attach::made(member, endpoint, &report)?;
 
     starting.announce(endpoint).await?;

@@ -197,6 +197,7 @@ fn unfinished(member: &Member, network: NetworkId, sandbox: &Sandbox) -> Vec<(En
 /// Makes the interfaces of a pending endpoint, and then records the endpoint as active.
 async fn activate(member: &Member, endpoint: &Endpoint) -> Result<Endpoint, DaemonError> {
     let report = member.reconciler.pass_for([endpoint.id]).await?;
+    member.outbound.admit(endpoint).await?;
     made(member, endpoint, &report)?;
 
     member.table().activate(endpoint).await
@@ -217,6 +218,7 @@ pub(crate) fn made(member: &Member, endpoint: &Endpoint, report: &PassReport) ->
     let problem = vni.and_then(|vni| {
         report.problem_of(endpoint.id, vni, endpoint.egress.is_some() || endpoint.egress_host.is_some())
     });
+    let problem = problem.or_else(|| report.port_problem(endpoint));
     let Some(problem) = problem.or_else(|| report.tunnel_problem(&member.view(), endpoint)) else {
         return Ok(());
     };

@@ -1,0 +1,190 @@
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::log_index::LogIndex;
+use pontoon_model::object::{Endpoint, EndpointState};
+use pontoon_model::owner::Runtime;
+use pontoon_model::state::State;
+
+use super::*;
+use crate::containers::seen::SeenContainer;
+use crate::dataplane::naming::KernelNames;
+use crate::fixtures;
+
+/// A host with the enforced network 1 and the open network 2.
+#[derive(Default)]
+struct Host {
+    state: State,
+    seen: SeenPorts,
+    engine: SeenEngine,
+    bindings: Bindings,
+    now: Timestamp,
+}
+
+fn sender(host: u8, is_confirmed: bool) -> Sender {
+    Sender { mac: [2, 0, 0, 0, 0, host], addresses: vec![[172, 18, 0, host].into()], is_confirmed }
+}
+
+fn set(names: &[&str]) -> BTreeSet<String> {
+    names.iter().map(ToString::to_string).collect()
+}
+
+impl Host {
+    fn new() -> Self {
+        let networks = vec![fixtures::network(1, false, false), fixtures::network(2, false, false)];
+        let mut host = Self { state: fixtures::state(networks, Vec::new()), ..Self::default() };
+        host.set_mode("enforce");
+        host
+    }
+
+    fn set_mode(&mut self, mode: &str) {
+        let network = self.state.networks.get_mut(&NetworkId(1)).unwrap();
+        network.labels.insert(PolicyMode::EGRESS_LABEL.into(), mode.into());
+    }
+
+    fn add(&mut self, endpoint: Endpoint) {
+        self.state.endpoints.insert(endpoint.id, endpoint);
+        self.state.reindex();
+    }
+
+    fn join(&mut self, id: u64, network: u64, place: u64) {
+        let plain = fixtures::endpoint(id, &self.state.networks[&NetworkId(network)], 1, place, None);
+        self.add(Endpoint { engine_id: Some(format!("e{id}")), container_id: Some(format!("c{place}")), ..plain });
+    }
+
+    fn stop(&mut self, id: u64) {
+        self.add(Endpoint { state: EndpointState::Stopped, ..self.state.endpoints[&EndpointId(id)].clone() });
+    }
+
+    fn port(&mut self, name: &str, place: Option<u64>, address: Option<u8>) {
+        let netns = place.map(|place| fixtures::sandbox(place).netns);
+        self.seen.docker.insert(name.into(), SeenPort { netns, sender: address.map(|host| sender(host, false)) });
+    }
+
+    /// Returns the plan of a daemon that has just read the bindings from their file.
+    fn plan(&mut self) -> PortPlan {
+        self.bindings = serde_json::from_str(&serde_json::to_string(&self.bindings).unwrap()).unwrap();
+        let node = &self.state.nodes[&NodeId(1)];
+        let joined = |own: &Endpoint| self.bindings.netns_of(own.engine_id.as_ref()?).cloned();
+        let host = HostContainers::of(&self.state, node, &KernelNames::default(), &fixtures::facts(), joined);
+
+        self.bindings.follow(&host, &self.seen, &self.engine, self.now);
+        self.bindings.plan(&host, &self.seen)
+    }
+}
+
+#[test]
+fn unknown_ports_are_held_while_an_enforced_container_lacks_its_port() {
+    let mut host = Host::new();
+    host.join(10, 1, 1);
+    host.port("veth1", None, None);
+    host.port("veth2", Some(2), None);
+    host.port("tap0", None, None);
+    assert_eq!(host.plan().released, Some(set(&["tap0", "veth2"])));
+
+    // The row of a starting container has no sandbox.
+    host.add(host.state.endpoints[&EndpointId(10)].clone().unplaced());
+    assert!(host.plan().released.is_some());
+
+    host.port("veth1", Some(1), None);
+    assert_eq!(host.plan(), PortPlan { closed: set(&["veth1"]), ..PortPlan::default() });
+
+    host.port("veth1", Some(1), Some(5));
+    let plan = host.plan();
+    assert_eq!((&plan.bound["veth1"].sender, plan.closed.len()), (&sender(5, false), 0));
+
+    host.join(11, 1, 3);
+    assert_eq!(host.plan().released, Some(set(&["tap0", "veth2"])));
+    host.stop(11);
+    assert_eq!(host.plan().released, None);
+
+    host.seen.docker.remove("veth1");
+    assert!(host.plan().released.is_some());
+}
+
+#[test]
+fn an_audit_holds_and_closes_nothing() {
+    let mut host = Host::new();
+    host.set_mode("audit");
+    host.join(10, 1, 1);
+    assert_eq!(host.plan(), PortPlan::default());
+
+    host.port("veth1", Some(1), None);
+    assert_eq!(host.plan(), PortPlan::default());
+}
+
+#[test]
+fn the_engine_decides_who_has_an_address() {
+    let mut host = Host::new();
+    for place in [1, 2] {
+        host.join(10 + place, 1, place);
+        host.port(&format!("veth{place}"), Some(place), Some(5));
+    }
+    assert_eq!(host.plan().closed, set(&["veth1", "veth2"]));
+
+    host.bindings.confirm([("veth2".into(), sender(5, true))].into());
+    assert_eq!(host.plan().closed, set(&["veth1"]));
+
+    host.bindings.confirm([("veth1".into(), sender(6, true))].into());
+    assert_eq!(host.plan().bound["veth1"].sender, sender(6, true));
+}
+
+#[test]
+fn a_port_stays_closed_until_the_engine_runs_its_container_without_the_network() {
+    let mut host = Host::new();
+    host.join(10, 1, 1);
+    host.join(11, 2, 1);
+    host.port("veth1", Some(1), Some(5));
+    assert_eq!(host.plan().bound.len(), 1);
+
+    host.stop(10);
+    assert_eq!(host.plan(), PortPlan { closed: set(&["veth1"]), ..PortPlan::default() });
+
+    host.now = host.now + LEAVING_TIME;
+    assert_eq!(host.plan().closed.len(), 1);
+    host.engine.containers.push(SeenContainer { id: "c1".into(), ..SeenContainer::default() });
+    assert_eq!(host.plan(), PortPlan::default());
+    assert_eq!(host.bindings, Bindings::default());
+}
+
+#[test]
+fn an_own_port_is_bound_before_it_exists_and_closed_until_it_is_gone() {
+    let mut host = Host::new();
+    host.add(fixtures::endpoint(10, &host.state.networks[&NetworkId(1)], 1, 1, Some(2)));
+    host.seen.own = host.plan().bound.into_keys().collect();
+    assert_eq!(host.seen.own.len(), 1);
+
+    host.stop(10);
+    assert_eq!(host.plan().closed, host.seen.own);
+
+    host.seen.own.clear();
+    assert_eq!(host.plan(), PortPlan::default());
+}
+
+#[test]
+fn the_port_of_a_runtime_stays_closed_for_a_moment_after_its_enforced_network() {
+    let mut host = Host::new();
+    for (id, network) in [(10, 1), (11, 2)] {
+        host.join(id, network, 1);
+        let joined = host.state.endpoints[&EndpointId(id)].clone();
+        host.add(Endpoint { runtime: Some(Runtime::Podman), egress_host: Some(2), ..joined });
+    }
+    assert_eq!(host.plan().bound.len(), 1);
+
+    host.stop(10);
+    assert_eq!(host.plan().closed, [KernelNames::default().port(true, EndpointId(11))].into());
+
+    host.now = host.now + LEAVING_TIME;
+    assert_eq!(host.plan(), PortPlan::default());
+}
+
+#[test]
+fn only_an_older_view_with_other_settings_is_refused() {
+    let mut host = Host::new();
+    let editions = Editions::default().next(&host.state, [NetworkId(1)].into_iter());
+    assert!(editions.is_ahead_of(&State::default()));
+
+    for (index, mode, is_ahead) in [(6, "enforce", false), (6, "audit", true), (8, "audit", false)] {
+        host.state.applied_index = LogIndex(index);
+        host.set_mode(mode);
+        assert_eq!(editions.is_ahead_of(&host.state), is_ahead, "{index} {mode}");
+    }
+}

@@ -1,0 +1,129 @@
+//! The files with which the next daemon continues. They need no sync: a power cut ends the containers and the tables.
+
+use std::collections::BTreeMap;
+use std::fs::{self, DirBuilder, File};
+use std::io::{self, Write};
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use pontoon_rules::features::outbound::learned::{MAX_ADDRESSES, Received};
+use pontoon_rules::features::outbound::ports::{Bindings, Editions};
+use pontoon_store::model::id::ClusterId;
+use serde::{Deserialize, Serialize};
+use tracing::warn;
+
+use crate::error::{DaemonError, ErrorKind};
+
+const PORTS: &str = "ports.json";
+const ANSWERS: &str = "answers.jsonl";
+
+/// Received addresses by the key of their container, the oldest first.
+pub(super) type Answers = BTreeMap<String, Vec<Received>>;
+
+/// Content of the file of the ports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Saved {
+    cluster: String,
+    pub(super) editions: Editions,
+    pub(super) bindings: Bindings,
+}
+
+impl Saved {
+    pub(super) fn read(folder: &Path, cluster: ClusterId) -> Self {
+        let saved: Self = serde_json::from_slice(&fs::read(folder.join(PORTS)).unwrap_or_default()).unwrap_or_default();
+
+        // The indexes of another cluster's log mean nothing.
+        let cluster = cluster.to_string();
+        let editions = if saved.cluster == cluster { saved.editions } else { Editions::default() };
+        Self { cluster, editions, bindings: saved.bindings }
+    }
+
+    pub(super) fn write(&self, folder: &Path) -> Result<(), DaemonError> {
+        let written =
+            serde_json::to_vec(self).map_err(io::Error::from).and_then(|bytes| replace(folder, PORTS, &bytes));
+        written.map(drop).map_err(|error| failed("write to", folder, &error))
+    }
+}
+
+/// Replaces a file at once, and returns it open at its end.
+fn replace(folder: &Path, name: &str, bytes: &[u8]) -> io::Result<File> {
+    DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
+    let new = folder.join(name).with_extension("new");
+
+    let mut file = File::create(&new)?;
+    file.write_all(bytes)?;
+    fs::rename(new, folder.join(name))?;
+    Ok(file)
+}
+
+/// Removes all files.
+pub(super) fn remove(folder: &Path) -> Result<(), DaemonError> {
+    match fs::remove_dir_all(folder) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", folder, &error)),
+        _ => Ok(()),
+    }
+}
+
+fn failed(action: &str, folder: &Path, error: &io::Error) -> DaemonError {
+    let message = format!("cannot {action} {}, the folder of the egress filter: {error}", folder.display());
+    DaemonError::new(ErrorKind::DataDir, message, "free some space on that disk, or repair the disk")
+}
+
+/// The file of the received addresses, with a line for each answer that had news.
+#[derive(Debug)]
+pub(super) struct AnswerFile {
+    folder: PathBuf,
+    /// `None` before the first rewrite, and after a failure.
+    file: Option<File>,
+    /// Number of addresses until the next rewrite.
+    room: usize,
+}
+
+impl AnswerFile {
+    pub(super) fn new(folder: &Path) -> Self {
+        Self { folder: folder.to_owned(), file: None, room: 0 }
+    }
+
+    pub(super) fn read(folder: &Path) -> Answers {
+        let bytes = fs::read(folder.join(ANSWERS)).unwrap_or_default();
+        let lines = bytes.split(|byte| *byte == b'\n');
+
+        let mut answers = Answers::new();
+        for (container, received) in lines.flat_map(serde_json::from_slice::<(String, Vec<Received>)>) {
+            answers.entry(container).or_default().extend(received);
+        }
+        answers
+    }
+
+    pub(super) fn append(&mut self, container: &str, news: &[Received]) {
+        if news.is_empty() {
+            return;
+        }
+
+        self.room = self.room.saturating_sub(news.len());
+        self.file.take_if(|file| file.write_all(&line(container, news)).is_err());
+    }
+
+    /// Returns whether the file lacks answers, or may have more outdated answers than current ones.
+    pub(super) fn needs_rewrite(&self) -> bool {
+        self.file.is_none() || self.room == 0
+    }
+
+    /// Replaces the content. A failure closes no address before the daemon's restart.
+    pub(super) fn rewrite(&mut self, answers: &Answers) {
+        let bytes: Vec<u8> = answers.iter().flat_map(|(container, received)| line(container, received)).collect();
+        let written = replace(&self.folder, ANSWERS, &bytes);
+
+        if let (Err(error), 0) = (&written, self.room) {
+            warn!(%error, "cannot save the addresses that containers have received for names");
+        }
+        self.file = written.ok();
+        self.room = MAX_ADDRESSES + answers.values().map(Vec::len).sum::<usize>();
+    }
+}
+
+fn line(container: &str, received: &[Received]) -> Vec<u8> {
+    let mut line = serde_json::to_vec(&(container, received)).expect("texts and numbers have a form in JSON");
+    line.push(b'\n');
+    line
+}

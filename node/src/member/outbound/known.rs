@@ -1,0 +1,139 @@
+//! The result of the latest pass, and the addresses that the containers have received. No call here blocks.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::features::outbound::drops::Client;
+use pontoon_rules::features::outbound::learned::{Learned, Received};
+use pontoon_rules::features::outbound::ports::{Editions, PortPlan, Problem, ProblemKind, Restricted, WayOut};
+use pontoon_rules::features::outbound::rights::{Rights, identity_of, mode_of};
+use pontoon_rules::features::outbound::surroundings::Surroundings;
+use pontoon_rules::features::outbound::table::Openings;
+use pontoon_rules::features::policy::Identity;
+use pontoon_store::model::id::{EndpointId, NetworkId};
+use pontoon_store::model::log_index::LogIndex;
+use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::policy::PolicyMode;
+use pontoon_store::model::state::State;
+
+use crate::error::DaemonError;
+
+/// Time for which the status shows that the limit has closed an address.
+const OVERFLOW_AGE: Duration = Duration::from_secs(3600);
+
+/// The rights of a container, with the facts about the container from which they follow.
+#[derive(Debug, Default, PartialEq)]
+pub(super) struct DerivedRights {
+    identities: BTreeMap<NetworkId, Identity>,
+    pub(super) rights: Arc<Rights>,
+}
+
+impl DerivedRights {
+    pub(super) fn of(view: &State, endpoints: &[&Endpoint]) -> Self {
+        Self { identities: identities(view, endpoints), rights: Arc::new(Rights::of(view, endpoints)) }
+    }
+
+    /// Returns whether these rights hold for a container, if the rules of its networks are unchanged.
+    pub(super) fn fit(&self, view: &State, endpoints: &[&Endpoint]) -> bool {
+        self.rights.mode == mode_of(view, endpoints) && self.identities == identities(view, endpoints)
+    }
+}
+
+fn identities(view: &State, endpoints: &[&Endpoint]) -> BTreeMap<NetworkId, Identity> {
+    endpoints.iter().map(|endpoint| (endpoint.network, identity_of(view, endpoint))).collect()
+}
+
+/// A restricted container.
+#[derive(Debug, Default)]
+pub(super) struct KnownContainer {
+    pub(super) facts: Restricted,
+    pub(super) derived: Arc<DerivedRights>,
+    /// The container in the log of the refusals. Its last refusals arrive after its labels are gone.
+    pub(super) client: Client,
+    pub(super) learned: Learned,
+    /// Latest moment at which the limit closed an address.
+    pub(super) overflowed: Option<Instant>,
+    pub(super) ways_out: Vec<WayOut>,
+}
+
+/// The state that requests read.
+#[derive(Debug, Default)]
+pub(super) struct Known {
+    /// Index of the view.
+    pub(super) index: LogIndex,
+    pub(super) editions: Editions,
+    pub(super) containers: BTreeMap<String, KnownContainer>,
+    /// Keys of the containers.
+    pub(super) keys: BTreeMap<EndpointId, String>,
+    pub(super) plan: PortPlan,
+    pub(super) surroundings: Arc<Surroundings>,
+    pub(super) unbound: Vec<Problem>,
+    /// Error of the latest pass.
+    pub(super) failure: Option<DaemonError>,
+}
+
+/// The effect of an answer on the file and on the kernel.
+pub(super) struct LearnedChange {
+    pub(super) container: String,
+    pub(super) news: Vec<Received>,
+    pub(super) ports: Vec<String>,
+    pub(super) openings: Openings,
+}
+
+impl Known {
+    pub(super) fn container(&self, endpoint: EndpointId) -> Option<&KnownContainer> {
+        self.containers.get(self.keys.get(&endpoint)?)
+    }
+
+    /// Returns the rights of a container, unless they must be derived from the view.
+    pub(super) fn rights(&self, view: &State, endpoints: &[&Endpoint]) -> Option<Arc<Rights>> {
+        if self.editions.is_ahead_of(view) && endpoints.iter().any(|own| self.editions.enforces(own.network)) {
+            return Some(Arc::new(Rights { mode: PolicyMode::Enforce, ..Rights::default() }));
+        }
+
+        let derived = &self.container(endpoints.first()?.id)?.derived;
+        (self.index == view.applied_index && derived.fit(view, endpoints)).then(|| derived.rights.clone())
+    }
+
+    /// Adds an answer to its container.
+    pub(super) fn learn(&mut self, endpoint: EndpointId, answer: Vec<Received>) -> Option<LearnedChange> {
+        let key = self.keys.get(&endpoint)?;
+        let container = self.containers.get_mut(key)?;
+
+        let mut addresses = Vec::new();
+        let mut news = Vec::new();
+        for received in answer {
+            let added = container.learned.add(received.clone());
+            addresses.push(received.address);
+            news.extend(added.is_news.then_some(received));
+
+            if let Some(displaced) = added.displaced {
+                addresses.push(displaced);
+                container.overflowed = Some(Instant::now());
+            }
+        }
+
+        let ports = self.plan.bound.iter().filter(|(_, port)| port.container == *key).map(|(name, _)| name.clone());
+        let openings = addresses.into_iter().map(|address| (address, container.learned.opened_at(address))).collect();
+        Some(LearnedChange { container: key.clone(), news, ports: ports.collect(), openings })
+    }
+
+    /// Returns all problems. `gateway`: the name of the daemon's bridge.
+    pub(super) fn problems(&self, engine: &Observation, gateway: &str) -> Vec<Problem> {
+        let mut problems = self.unbound.clone();
+        if let Some(DaemonError { message, hint, .. }) = &self.failure {
+            let text = format!("{message}; {hint}");
+            problems.push(Problem { kind: ProblemKind::Unloadable, endpoints: Vec::new(), text });
+        }
+
+        for KnownContainer { facts, overflowed, ways_out, .. } in self.containers.values() {
+            // Docker knows the name of a network, and the kernel knows only the interface.
+            let named = facts.other_networks(engine);
+            problems.extend(if named.is_empty() { facts.other_interfaces(ways_out, gateway) } else { named });
+            problems.extend(overflowed.filter(|at| at.elapsed() < OVERFLOW_AGE).map(|_| facts.too_many_addresses()));
+        }
+        problems
+    }
+}
