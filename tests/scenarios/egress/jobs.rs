@@ -10,9 +10,10 @@ use std::process::{Child, Stdio};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use nix::net::if_::if_nameindex;
 use pontoon_tests::lab::far_side::{Arrival, public};
 use pontoon_tests::lab::{Cluster, EngineKind, FarSide, IMAGE, OUTSIDE};
-use pontoon_tests::{elapse, wait_for};
+use pontoon_tests::{elapse, wait_closely, wait_for};
 use rand::prelude::*;
 
 use super::site::{Site, callers_volume, first_seed};
@@ -26,8 +27,8 @@ const PARALLEL: usize = 3;
 const RESIDENTS: RangeInclusive<u8> = 228..=235;
 /// Number of kills during starts.
 const KILLS: u8 = 16;
-/// Outage after which Docker's resolver answers an unrestricted container.
-const LONG_OUTAGE: Duration = Duration::from_secs(8);
+/// Length of one outage. Docker's resolver takes over after 10 s, and a job waits 5 s before its next query.
+const LONG_OUTAGE: Duration = Duration::from_secs(17);
 
 /// A job's behaviour after its calls.
 #[derive(Clone, Copy, PartialEq)]
@@ -192,6 +193,11 @@ impl<'a> Jobs<'a> {
         })?
     }
 
+    /// Returns the highest index among the host's links.
+    fn newest_link(&self) -> Result<Option<u32>> {
+        self.cluster.hosts()[self.host].netns.enter(|| Ok(if_nameindex()?.iter().map(|link| link.index()).max()))
+    }
+
     /// Kills the daemon within `span`, and starts it again. Every third daemon also dies during its own start.
     fn kill_daemon(&mut self, rng: &mut StdRng, span: Duration) -> Result<()> {
         let daemon = self.cluster.daemon(self.host);
@@ -215,8 +221,14 @@ impl<'a> Jobs<'a> {
         let previous = [first - 2, first - 1].map(|job| format!("job{job}"));
         let mut remove = self.cluster.client(self.host).docker_command(&["rm", "--force"]);
         let mut removal = remove.args(previous).stdout(Stdio::null()).spawn()?;
+        let earlier = self.newest_link()?;
         let starts = [self.spawn(first, Then::Repeats)?, self.spawn(first + 1, Then::Repeats)?];
-        self.kill_daemon(rng, span)?;
+
+        // The moments between a container's first link and its first packet matter most.
+        if rng.random_ratio(3, 4) {
+            wait_closely("a new link", SOON, || (self.newest_link()? > earlier).then_some(()).context("none yet"))?;
+        }
+        self.kill_daemon(rng, span / 2)?;
 
         removal.wait()?;
         let mut started = Vec::new();

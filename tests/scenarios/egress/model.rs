@@ -174,6 +174,17 @@ impl Model {
 
     /// Returns whether a container's query may reach the name server.
     pub(super) fn may_ask(&self, client: usize, name: &str) -> bool {
+        self.allows_name(client, name) || self.stands_for(client, name).is_some()
+    }
+
+    /// For a name without a rule, returns the allowed name whose aliases have led the container there (docs/names.md).
+    pub(super) fn stands_for(&self, client: usize, name: &str) -> Option<&'static str> {
+        let alias = *self.clients[client].received.get("www.example.com")?;
+        let is_target = name == "cdn.example.net" && !self.allows_name(client, name);
+        (is_target && self.allows_name(client, alias)).then_some(alias)
+    }
+
+    fn allows_name(&self, client: usize, name: &str) -> bool {
         let allows = |rule: &Rule| rule.target == "internet" || rule.target == name || rule.is_wildcard_for(name);
         self.is_audit || self.rules_of(client).any(allows)
     }

@@ -190,6 +190,12 @@ impl<'a> Judge<'a> {
     }
 
     fn judge(&mut self, call: Call) -> Result<()> {
+        // The target of an alias resolves only for a while after the alias.
+        let alias = self.model.stands_for(call.client, call.name).filter(|_| call.resolves);
+        if let Some(name) = alias {
+            self.judge(Call { name, ..call })?;
+        }
+
         let works = self.model.works(call);
         let has_address = self.model.destination(call).is_some();
         let callers = CALLERS.into_iter().filter(|caller| can_make(caller, call));
@@ -206,7 +212,7 @@ impl<'a> Judge<'a> {
         ensure!(is_right, "{caller} reports {outcome:?}, and the model says works={works}");
 
         if call.resolves && has_address {
-            self.model.clients[call.client].received.insert(call.name);
+            self.model.clients[call.client].received.insert(alias.unwrap_or(call.name));
         }
         self.totals[usize::from(works)] += 1;
 
