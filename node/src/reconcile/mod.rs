@@ -27,6 +27,7 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::dataplane::relay::PathChoices;
+use pontoon_rules::dataplane::runtime_ports;
 use pontoon_rules::reconcile::inputs::Difference;
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::encryption::Transport;
@@ -176,6 +177,12 @@ impl PassReport {
         Some(failure.error.to_string())
     }
 
+    /// Returns the problem of the ports that the daemon forwards to a container of podman or CNI.
+    pub(crate) fn port_problem(&self, endpoint: &Endpoint) -> Option<String> {
+        let failure = self.failures.iter().find(|failure| runtime_ports::is_written_by(&failure.step))?;
+        (endpoint.egress_host.is_some() && !endpoint.ports.is_empty()).then(|| failure.error.to_string())
+    }
+
     /// Returns the first problem of an endpoint of this node on a network; `None` if the endpoint works.
     pub fn problem_of(&self, endpoint: EndpointId, network: Vni, has_egress: bool) -> Option<String> {
         if let Some(sandbox_problem) = self.vanished.get(&endpoint).or_else(|| self.hidden.get(&endpoint)) {
@@ -184,7 +191,7 @@ impl PassReport {
 
         let failure = self.failures.iter().find(|failure| match failure.scope {
             Scope::Node => true,
-            Scope::Egress => has_egress,
+            Scope::Egress => has_egress && !runtime_ports::is_written_by(&failure.step),
             Scope::Network(vni) => vni == network,
             Scope::Endpoint(id) => id == endpoint,
             Scope::FastPath(_) | Scope::Tunnel(_) | Scope::Services => false,

@@ -1,12 +1,14 @@
 //! The way out, and the ports of `-p`.
 
+use std::fs::{self, Permissions};
 use std::io::{Read, Write};
 use std::net::{IpAddr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::os::unix::fs::PermissionsExt;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, CniCall, IMAGE, Netns, OUTSIDE, OUTSIDE6, Options, Software, run_with};
-use pontoon_tests::refusal::{UNREACHABLE, fails_as};
+use pontoon_tests::refusal::{UNREACHABLE, fails_as, fails_with};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
@@ -57,14 +59,12 @@ impl Server {
 
     /// Sends a fragmented datagram, and returns the client's address after the reply has arrived.
     fn echoes(&self, client: &UdpSocket) -> Result<IpAddr> {
-        // A fragmented reply to `::1` gets lost (docs/limits.md).
-        let size = if client.peer_addr()?.ip() == Ipv6Addr::LOCALHOST { 1000 } else { 3000 };
-        let mut datagram = vec![1; size];
+        let mut datagram = [1; 3000];
         client.send(&datagram)?;
         let (_, peer) = self.udp.recv_from(&mut datagram)?;
 
         self.udp.send_to(&datagram, peer)?;
-        ensure!(client.recv(&mut datagram).context("the reply")? == size, "the reply is incomplete");
+        ensure!(client.recv(&mut datagram).context("the reply")? == datagram.len(), "the reply is incomplete");
         Ok(peer.ip())
     }
 }
@@ -163,7 +163,7 @@ fn every_client_reaches_a_port_before_release() -> Result<()> {
 
         web.call.run("DEL")?;
         is_closed(cluster.outside(), HOST, 8080)?;
-        ensure!(!host.ruleset()?.contains(".ports"), "the tables outlast the last port");
+        ensure!(!host.ruleset()?.contains("172.18.0.3"), "a port outlasts its container");
         other.call.run("CHECK")?;
         has_no_drift(cluster)
     })
@@ -212,9 +212,10 @@ fn a_port_opens_nothing_else_before_release() -> Result<()> {
 #[test]
 fn a_flow_follows_its_port_and_no_start_rewrites_a_table_before_release() -> Result<()> {
     on_host(|cluster, host| {
-        let resident = start(cluster, "resident", "", &[("", 8080, 80)])?;
+        start(cluster, "portless", "", &[])?;
         let tables = || host.run("nft", &["-j", "list", "tables"]);
         let before = tables()?;
+        let resident = start(cluster, "resident", "", &[("", 8080, 80)])?;
 
         // The client sends before the first server exists, and keeps its socket.
         let client = flow(cluster.outside(), HOST, 5300)?;
@@ -236,6 +237,28 @@ fn a_flow_follows_its_port_and_no_start_rewrites_a_table_before_release() -> Res
 
         host.run("nft", &["flush", "ruleset"])?;
         wait_for("the repair", SOON, || server.sees(cluster.outside(), HOST, 8080)).map(drop)
+    })
+}
+
+#[test]
+fn a_failing_port_table_fails_only_the_starts_with_ports_before_release() -> Result<()> {
+    on_host(|cluster, host| {
+        start(cluster, "resident", "", &[("", 8080, 80)])?;
+        cluster.daemon(0).term()?;
+        host.run("nft", &["flush", "ruleset"])?;
+
+        // This nft gets the port table with a mistake.
+        let path = std::env::var("PATH")?;
+        let nft = cluster.file("nft");
+        fs::write(&nft, format!("#!/bin/sh\nPATH='{path}'\nsed 's/chain hairpin/mistake &/' | nft \"$@\"\n"))?;
+        fs::set_permissions(&nft, Permissions::from_mode(0o755))?;
+        let folder = nft.parent().context("no folder")?.display();
+        cluster.daemon(0).options_mut().env.push(("PATH".to_owned(), format!("{folder}:{path}")));
+        cluster.daemon(0).up()?;
+
+        let plain = start(cluster, "plain", "", &[])?;
+        Server::on(cluster.outside(), 80)?.sees(&plain.netns, &OUTSIDE.to_string(), 80)?;
+        fails_with(start(cluster, "web", "", &[("", 8081, 80)]).map(drop), "port table")
     })
 }
 
@@ -328,6 +351,10 @@ fn ports_work_as_on_a_podman_bridge_and_obey_the_firewall_beside_docker_before_r
         shell("ip6tables -A INPUT -p icmpv6 -j ACCEPT && ip6tables -P INPUT DROP")?;
         let outside = Server::on(cluster.outside(), 8000)?;
         wait_for("the way out", SOON, || outside.sees(&ours, &OUTSIDE6.to_string(), 8000))?;
-        wait_for("the closed port", SOON, || is_closed(cluster.outside(), HOST6, 8010))
+        wait_for("the closed port", SOON, || is_closed(cluster.outside(), HOST6, 8010))?;
+
+        podman.docker("rm -f -t 0 c8010 c8020")?;
+        ensure!(!shell("nft list tables")?.contains(".ports"), "beside Docker, the tables outlast the last port");
+        Ok(())
     })
 }

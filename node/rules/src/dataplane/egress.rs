@@ -121,7 +121,7 @@ fn runtime_interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egre
 
 /// Returns the subnets of the gateway bridge. A container can start while the log takes no report of the node. If the
 /// reported subnet is missing, or another bridge has taken it, the result is the subnet of the next report.
-fn runtime_subnets(state: &State, node: &Node, facts: &HostFacts) -> Vec<IpNet> {
+pub(crate) fn runtime_subnets(state: &State, node: &Node, facts: &HostFacts) -> Vec<IpNet> {
     let overlays: Vec<IpNet> = state.networks.values().flat_map(|own| &own.subnets).map(|subnet| subnet.cidr).collect();
     let reported = |is_ipv4| node.egress_subnets.iter().copied().find(|subnet| subnet.addr().is_ipv4() == is_ipv4);
 

@@ -64,7 +64,7 @@ struct FamilySets {
 #[doc(hidden)]
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PortClients {
-    /// The host has no such port.
+    /// The host has no table for such ports.
     Nobody,
     /// Only clients with IPv4: see [`forward::HostFilter::port_clients`].
     Ipv4,

@@ -1,5 +1,5 @@
 //! Ports of `-p` for the containers of podman and CNI. The ports lead to the container's address on the gateway bridge.
-//! The host has the two tables only while a container has a port.
+//! A host with Docker has the two tables only while a container has a port.
 //!
 //! ```text
 //! from another place ──────────────────► routed ───┐
@@ -9,7 +9,7 @@
 //! ```
 
 use std::collections::BTreeSet;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 
 use ipnet::IpNet;
 use pontoon_model::port::Port;
@@ -25,12 +25,37 @@ pub const FAMILIES: [Family; 2] = [Family::Inet, Family::Bridge];
 /// Key of the table that translates the ports.
 pub const KEY: Key = Key::Table(Place::Host, Family::Inet);
 
+/// Words for the tables in messages.
+const TITLES: [&str; 2] = ["port", "isolation"];
+
 /// Length above which a range becomes a rule, unless its ports change their numbers. Every pass compares all elements.
 const MAX_LISTED_RANGE: usize = 128;
 
 /// Returns whether the daemon's table of a family in a namespace is a table of this module.
 pub fn has_table_at(place: &Place, family: Family) -> bool {
     *place == Place::Host && FAMILIES.contains(&family)
+}
+
+/// Returns whether a step writes a table of this module. The report of a pass has its failed steps only as text.
+pub fn is_written_by(step: &str) -> bool {
+    TITLES.iter().any(|title| step.contains(&format!(" {title} table (")))
+}
+
+/// Returns the address of the gateway bridge that stands for a client on loopback.
+///
+/// The IPv6 address adds as much to a checksum as `::1` does. After any other write to the header of a reassembled
+/// packet, Linux takes the checksum for wrong.
+fn loopback_substitute(gateway: IpAddr) -> IpAddr {
+    let IpAddr::V6(gateway) = gateway else { return gateway };
+    let add = |sum: u16, word: &u16| {
+        let (sum, carry) = sum.overflowing_add(*word);
+        sum + u16::from(carry)
+    };
+
+    // The subnet has four words, and containers use only the last three.
+    let mut words = gateway.segments();
+    words[4] = !words[..4].iter().fold(0, add);
+    Ipv6Addr::from(words).into()
 }
 
 /// All ports of a host.
@@ -132,14 +157,29 @@ impl RuntimePorts {
         wanted != Some(reached) && self.subnets.iter().any(|subnet| subnet.contains(&reached.ip()))
     }
 
-    /// Returns the tables. `can_filter_frames`: the kernel has nftables for bridges.
-    pub(crate) fn tables(&self, names: &KernelNames, can_filter_frames: bool) -> Vec<Table> {
-        if self.bindings.is_empty() {
+    /// Returns the further address that the gateway bridge needs for the clients at `::1`.
+    pub(crate) fn further_address(&self) -> Option<IpNet> {
+        let container = self.bindings.iter().map(|binding| binding.container).find(IpAddr::is_ipv6)?;
+        let subnet = self.subnets.iter().find(|subnet| subnet.contains(&container))?;
+
+        IpNet::new(loopback_substitute(host_of(*subnet, 1)?), subnet.prefix_len()).ok()
+    }
+
+    /// Returns the tables. `ahead`: the subnets of the gateway bridge, if they get their rules before the first port.
+    /// `can_filter_frames`: the kernel has nftables for bridges.
+    pub(crate) fn tables(
+        &self,
+        ahead: Option<&BTreeSet<IpNet>>,
+        names: &KernelNames,
+        can_filter_frames: bool,
+    ) -> Vec<Table> {
+        let subnets = ahead.unwrap_or(&self.subnets);
+        if subnets.is_empty() {
             return Vec::new();
         }
 
         let mut rules = PortRules::default();
-        for subnet in &self.subnets {
+        for subnet in subnets {
             rules.add_family(*subnet, &self.bindings);
         }
 
@@ -165,6 +205,7 @@ impl PortRules {
     /// Adds the sets and the rules for the family of a subnet of the gateway bridge.
     fn add_family(&mut self, subnet: IpNet, bindings: &[PortBinding]) {
         let Some(gateway) = host_of(subnet, 1) else { return };
+        let substitute = loopback_substitute(gateway);
         let is_ipv4 = gateway.is_ipv4();
         let (ip, family, client, loopback) = if is_ipv4 {
             ("ip", "meta nfproto ipv4", "127.0.0.1", "127.0.0.0/8")
@@ -179,7 +220,7 @@ impl PortRules {
 
             self.translate.push(format!("{family} meta l4proto {{ tcp, udp }} dnat {ip} to {container} : {target}"));
             // nft 0.9.8 cannot search the keys of a map. The first write ends the rule for any other port.
-            self.loopback.push(format!("{family} {ip} saddr set {container} {ip} saddr set {gateway}"));
+            self.loopback.push(format!("{family} {ip} saddr set {container} {ip} saddr set {substitute}"));
             self.sets.extend([containers, targets]);
         }
 
@@ -189,10 +230,11 @@ impl PortRules {
             let condition = format!("{at} {protocol} dport {}-{}", ports.start(), ports.end());
 
             self.translate.push(format!("{condition} dnat {ip} to {}", binding.container));
-            self.loopback.push(format!("{condition} {ip} saddr set {gateway}"));
+            self.loopback.push(format!("{condition} {ip} saddr set {substitute}"));
         }
 
-        self.replies.push(format!("{ip} saddr {loopback} {ip} daddr {gateway} ct status dnat {ip} daddr set {client}"));
+        self.replies
+            .push(format!("{ip} saddr {loopback} {ip} daddr {substitute} ct status dnat {ip} daddr set {client}"));
         self.hairpin.push(format!("{ip} saddr {subnet} {ip} daddr {subnet} ct status dnat snat {ip} to {gateway}"));
     }
 
@@ -202,7 +244,7 @@ impl PortRules {
     /// so its ports too. Both chains skip loopback, which a neighbour could otherwise call through the translation.
     ///
     /// The kernel routes a loopback address through a bridge only with `route_localnet`, which would open the host's
-    /// private servers to the containers. So `requests` gives a client on loopback the gateway's address, before the
+    /// private servers to the containers. So `requests` gives a client on loopback an address of the bridge, before the
     /// tracking sees the packet, and `replies` restores the address. `private` comes before the engines' bridges, because
     /// the replies to that address take our bridge.
     ///
@@ -248,7 +290,7 @@ impl PortRules {
         {hairpin}
     }}"
         );
-        Table::new(Place::Host, Family::Inet, "port", self.sets, rules)
+        Table::new(Place::Host, Family::Inet, TITLES[0], self.sets, rules)
     }
 }
 
@@ -265,5 +307,5 @@ fn isolation(names: &KernelNames) -> Table {
     }}"#,
         names.port_prefix()
     );
-    Table::new(Place::Host, Family::Bridge, "isolation", Vec::new(), rules)
+    Table::new(Place::Host, Family::Bridge, TITLES[1], Vec::new(), rules)
 }

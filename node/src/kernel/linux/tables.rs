@@ -28,7 +28,13 @@ impl Linux {
     ) -> Result<T, KernelError> {
         let name = self.names.table();
         match place {
-            _ if runtime_ports::has_table_at(place, family) => work(&mut self.port_tables, &mut self.shapes),
+            _ if runtime_ports::has_table_at(place, family) => {
+                let tables = match self.port_tables.take() {
+                    Some(tables) => tables,
+                    None => Tables::open(&netns::current()?, self.names.port_table())?,
+                };
+                work(self.port_tables.insert(tables), &mut self.shapes)
+            }
             Place::Host => work(&mut self.host_tables, &mut self.shapes),
             Place::Overlay => {
                 let tables = match self.overlay_tables.take() {
@@ -49,9 +55,7 @@ impl Linux {
             self.guard_rules = Some(table.without_elements());
         }
 
-        self.host_tables.follow_ports(desired.objects.contains_key(&runtime_ports::KEY), &self.names)?;
-
-        let mut found = self.observe_in(&Place::Host, runtime_ports::FAMILIES, desired)?;
+        let mut found = self.observe_ports(desired)?;
         if let Some(rules) = self.host_tables.observe_passage(Passage::Gateway, &self.names, &mut self.shapes)? {
             found.push(Object::DockerUser(rules));
         }
@@ -68,6 +72,21 @@ impl Linux {
         found.extend(self.observe_in(&Place::Host, [Family::Ip, Family::Ip6], desired)?);
         if self.overlay.is_some() {
             found.extend(self.observe_in(&Place::Overlay, [Family::Inet, Family::Bridge], desired)?);
+        }
+        Ok(found)
+    }
+
+    /// Returns the tables for the ports of podman and CNI. A host without them reads the kernel only in its first pass.
+    fn observe_ports(&mut self, desired: &Desired) -> Result<Vec<Object>, KernelError> {
+        let is_desired = desired.objects.contains_key(&runtime_ports::KEY);
+        self.host_tables.follow_ports(is_desired, &self.names)?;
+        if !is_desired && self.port_tables.is_none() {
+            return Ok(Vec::new());
+        }
+
+        let found = self.observe_in(&Place::Host, runtime_ports::FAMILIES, desired)?;
+        if !is_desired && found.is_empty() {
+            self.port_tables = None;
         }
         Ok(found)
     }

@@ -10,7 +10,7 @@ use pontoon_model::object::{Family, Network};
 
 use super::services::has_routed_clients;
 use super::{Part, Site};
-use crate::dataplane::egress::{Egress, closed_port_notes, gateway_mtu, host_of};
+use crate::dataplane::egress::{Egress, closed_port_notes, gateway_mtu, host_of, runtime_subnets};
 use crate::dataplane::firewall::guests;
 use crate::dataplane::guard::{self, CURE};
 use crate::dataplane::naming::KernelNames;
@@ -32,12 +32,27 @@ pub(super) fn objects(site: &Site<'_>, egress: &[Egress], ports: &RuntimePorts) 
     let egress_subnets = egress.iter().flat_map(|interface| interface.addresses.keys().copied()).collect();
     add_firewall(&mut part, site, &egress_subnets);
 
-    for table in ports.tables(site.names, site.facts.unguarded.is_none()) {
-        part.insert(Object::Table(Box::new(table)));
-    }
+    add_ports(&mut part, site, ports);
     part.notes.extend(closed_port_notes(site.state, site.node.id, egress));
 
     part
+}
+
+/// Adds the objects for the ports of podman and CNI. A node without Docker gets the tables ahead, because their creation
+/// would delay a container. Beside Docker, an installed podman may never run one.
+fn add_ports(part: &mut Part, site: &Site<'_>, ports: &RuntimePorts) {
+    let Site { state, node, names, facts, .. } = *site;
+
+    // A node reports no engine while its Docker is down.
+    let is_ahead = site.has_only_runtimes() && !site.has_engine() && !facts.docker_user && !facts.gateway_taken;
+    let ahead = is_ahead.then(|| BTreeSet::from_iter(runtime_subnets(state, node, facts)));
+    for table in ports.tables(ahead.as_ref(), names, facts.unguarded.is_none()) {
+        part.insert(Object::Table(Box::new(table)));
+    }
+
+    if let Some(address) = ports.further_address() {
+        part.add_address(Place::Host, &names.gateway, address, None, gateway_mtu(facts));
+    }
 }
 
 /// Adds the anti-spoofing tables, and notes about them. A node with an engine gets the tables ahead, because their
