@@ -78,7 +78,7 @@ impl From<Failure> for CniError {
 
 impl From<Failure> for NetavarkError {
     fn from(failure: Failure) -> Self {
-        Self::new(&failure.message, &failure.hint)
+        Self::of_reason(&failure.reason, &failure.message, &failure.hint)
     }
 }
 

@@ -17,3 +17,9 @@ fn nullable<'de, D: Deserializer<'de>, T: Deserialize<'de> + Default>(deserializ
 fn protocol_or_tcp(protocol: &str) -> String {
     if protocol.is_empty() { "tcp".to_owned() } else { protocol.to_ascii_lowercase() }
 }
+
+/// Returns whether an error with a reason of docs/api.md can end without a user.
+fn may_pass(reason: &str) -> bool {
+    let of_daemon = ["DAEMON_UNREACHABLE", "CONNECTION_LOST", "TIMEOUT", "UNAVAILABLE", "SHUTTING_DOWN", "BUSY"];
+    of_daemon.contains(&reason) || matches!(reason, "NO_QUORUM" | "NOT_HEARD" | "UNKNOWN_OUTCOME")
+}

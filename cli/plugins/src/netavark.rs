@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pontoon_proto::UNANSWERED;
 use pontoon_proto::v1::{
     ContainerInterface, CreatePodmanNetworkRequest, ForwardedPorts, Runtime, StartContainerRequest,
     StartContainerResponse, StopContainerRequest,
@@ -11,10 +12,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde_json::{Value, json};
 
-use crate::{nullable, protocol_or_tcp};
-
-/// First search domain of a container. Without this domain, the host's `db.corp.example` would win over `db`.
-const SEARCH_DOMAIN: &str = "dns.podman";
+use crate::{may_pass, nullable, protocol_or_tcp};
 
 /// Error for podman.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -24,6 +22,12 @@ impl NetavarkError {
     /// Creates an error. The cure may be empty.
     pub fn new(message: &str, cure: &str) -> Self {
         Self(if cure.is_empty() { message.to_owned() } else { format!("{message}; {cure}") })
+    }
+
+    /// Creates the error for a reason of docs/api.md. After a marked error, pontoond repeats the start.
+    pub fn of_reason(reason: &str, message: &str, cure: &str) -> Self {
+        let mark = if may_pass(reason) { UNANSWERED } else { "" };
+        Self::new(&format!("{mark}{message}"), cure)
     }
 
     /// Returns the output of the plugin.
@@ -190,7 +194,7 @@ pub fn status(input: &[u8], started: &StartContainerResponse) -> Result<Value, N
     let subnets: Vec<Value> = started.addresses.iter().map(with_gateway).collect();
 
     Ok(json!({
-        "dns_search_domains": [SEARCH_DOMAIN],
+        "dns_search_domains": [pontoon_proto::PODMAN_DOMAIN],
         "dns_server_ips": [],
         "interfaces": { network_options.interface_name: { "mac_address": started.mac, "subnets": subnets } },
     }))

@@ -2,6 +2,7 @@
 //! wait has a limit.
 
 use std::future::ready;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::Duration;
@@ -168,9 +169,11 @@ fn is_unit_starting(properties: &str) -> Option<bool> {
     Some(!is_off && !is_broken)
 }
 
-/// Returns whether the engine runs in a user's own user namespace.
+/// Returns whether the engine runs in a user's own user namespace. A guest of LXC has a user namespace too, but its root
+/// owns the guest's files.
 fn is_rootless() -> bool {
     fs::read_to_string("/proc/self/uid_map").is_ok_and(|map| !maps_root_to_root(&map))
+        && !fs::metadata("/").is_ok_and(|root| root.uid() == 0)
 }
 
 fn maps_root_to_root(uid_map: &str) -> bool {

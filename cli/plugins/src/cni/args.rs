@@ -16,9 +16,12 @@ impl Args {
     /// Parses `KEY=VALUE;KEY=VALUE`.
     pub(super) fn parse(text: &str) -> Result<Self, CniError> {
         let mut args = BTreeMap::new();
+        // Nomad's order is random, so the place of a part must not matter.
+        let has_rules = text.split(';').any(|pair| pair.starts_with("pontoon.allow"));
+        let is_pair = |(key, value): &(&str, &str)| is_key(key) && !(has_rules && is_rule(key, value));
 
         for pair in text.split(';').filter(|pair| !pair.is_empty()) {
-            let Some((key, value)) = pair.split_once('=').filter(|(key, _)| is_key(key)) else {
+            let Some((key, value)) = pair.split_once('=').filter(is_pair) else {
                 let cure = "write KEY=VALUE, and use a line end in place of a semicolon within a value";
                 return Err(CniError::new(
                     ErrorCode::Variable,
@@ -73,6 +76,12 @@ impl Args {
 /// Returns whether a text is a key. A text with blanks is the rest of a value that had a semicolon.
 fn is_key(text: &str) -> bool {
     !text.is_empty() && !text.contains(char::is_whitespace)
+}
+
+/// Returns whether a pair is a rule that a semicolon has cut off its label, such as `name=web:80`.
+fn is_rule(key: &str, value: &str) -> bool {
+    let is_selector = ["name", "alias", "label"].iter().any(|kind| key.eq_ignore_ascii_case(kind));
+    value.contains(':') && (is_selector || key.contains(','))
 }
 
 /// Turns any name of Nomad, such as `backup/periodic-1700000000`, into a name for DNS.

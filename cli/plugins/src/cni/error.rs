@@ -2,6 +2,8 @@
 
 use serde_json::{Value, json};
 
+use crate::may_pass;
+
 /// Code of an error. The specification defines the codes below 100.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ErrorCode {
@@ -54,8 +56,7 @@ impl CniError {
             "INVALID_NETNS" | "NETNS_NOT_FOUND" => return of_variable("CNI_NETNS"),
             "ENDPOINT_NOT_FOUND" => ErrorCode::UnknownContainer,
             "NETWORK_NOT_FOUND" => ErrorCode::Config,
-            "DAEMON_UNREACHABLE" | "CONNECTION_LOST" | "TIMEOUT" | "UNAVAILABLE" | "SHUTTING_DOWN" | "BUSY"
-            | "NO_QUORUM" | "NOT_HEARD" => ErrorCode::TryAgain,
+            _ if may_pass(reason) => ErrorCode::TryAgain,
             _ if reason.starts_with("INVALID_") => ErrorCode::Config,
             _ => ErrorCode::Other,
         };

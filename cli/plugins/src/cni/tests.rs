@@ -116,6 +116,8 @@ fn bad_calls_get_the_codes_of_the_specification() {
         ("CNI_NETNS=", json!({}), 4, "CNI_NETNS"),
         ("CNI_ARGS=a=1;a=2", json!({}), 4, "two values"),
         ("CNI_ARGS=pontoon.publish=80;443", json!({}), 4, "443"),
+        ("CNI_ARGS=pontoon.allow=host:80;name=lb:80", json!({}), 4, "name=lb:80"),
+        ("CNI_ARGS=pontoon.allow=host:80;web,label=a=b:80", json!({}), 4, "web,label"),
         ("CNI_ARGS=pontoon.allow=host; name=lb", json!({}), 4, "name=lb"),
         ("", json!({"runtimeConfig": {"portMappings": [{"hostPort": 80}]}}), 6, "containerPort"),
         ("", json!({"runtimeConfig": {"portMappings": [{"host_ip": "::1"}]}}), 6, "host_ip"),
