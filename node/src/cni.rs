@@ -3,23 +3,26 @@
 //!
 //! - `containerd`: reads containerd's records
 //! - `image`: finds the labels in the documents of an image
+//! - `inherited`: remembers these labels for a container's later starts
 
 mod containerd;
 mod image;
+mod inherited;
 
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::runtime::ContainerRecord;
 use pontoon_store::model::object::Labels;
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Status;
-use tracing::warn;
 
 use self::containerd::{Container, Namespace};
 use crate::error::{DaemonError, ErrorKind};
+use crate::member::Member;
 use crate::runtime::Described;
 
 /// Usual folders of CNI's plugins. packaging/cni-links.sh has the same list.
@@ -78,6 +81,11 @@ pub(crate) struct NetworkFile {
     conflict: Option<&'static ChainConflict>,
 }
 
+/// Returns the folders that [`is_set_up`] reads.
+pub(crate) fn folders() -> Vec<&'static str> {
+    [&PLUGIN_FOLDERS[..], &FILE_FOLDERS].concat()
+}
+
 /// Returns whether an engine of this host can use the plugin.
 pub(crate) fn is_set_up() -> bool {
     !network_files().is_empty() && has_link()
@@ -121,7 +129,7 @@ impl NetworkFile {
 }
 
 /// Returns the names and labels from containerd's record, or the default for the container of another engine.
-pub(crate) async fn describe(id: &str, network: &str) -> Result<Described, DaemonError> {
+pub(crate) async fn describe(member: &Member, id: &str, network: &str) -> Result<Described, DaemonError> {
     check_chain(&network_files(), network)?;
 
     // Nomad's jobs must not depend on a containerd beside them.
@@ -136,10 +144,17 @@ pub(crate) async fn describe(id: &str, network: &str) -> Result<Described, Daemo
     })?;
     let Some((namespace, container)) = found else { return Ok(Described::default()) };
 
-    let inherited = limited(namespace.inherited_labels(&container)).await.inspect_err(|status| {
-        warn!(id, error = status.message(), "Pontoon's labels of a container do not count: its image is unknown");
-    });
-    Ok(described(container, inherited.ok().as_ref()))
+    if !ContainerLabels::concern_pontoon(&container.labels) {
+        let inherited = limited(namespace.inherited_labels(&container)).await;
+        return Ok(described(container, inherited.ok().as_ref()));
+    }
+
+    let folder = member.containers.records.folder().with_file_name("inherited");
+    let inherited = inherited::labels(folder, id, &namespace, &container).await.map_err(|status| {
+        let message = format!("cannot tell the labels of container {id:?} from its image's: {}", status.message());
+        DaemonError::new(ErrorKind::OfEngine, message, "create the container again")
+    })?;
+    Ok(described(container, Some(&inherited)))
 }
 
 fn is_uuid(id: &str) -> bool {

@@ -129,7 +129,7 @@ async fn start(
 
     let mut described = match runtime {
         Runtime::Podman => podman::describe(member, &id).await,
-        _ => cni::describe(&id, &network.name).await?,
+        _ => cni::describe(member, &id, &network.name).await?,
     };
     let name = Some(request.name).filter(|name| !name.is_empty()).or(described.name).unwrap_or_else(|| id.clone());
     let aliases = distinct([request.aliases, described.aliases].concat());

@@ -115,15 +115,22 @@ pub(super) struct Namespace {
 impl Namespace {
     /// Finds the container with CNI's id `NAMESPACE-ID`. Returns `None` if no containerd listens or has the container.
     pub(super) async fn find(cni_id: &str) -> Result<Option<(Self, Container)>, Status> {
+        let Some(channel) = Self::connect().await else { return Ok(None) };
+        Self::find_at(&channel, cni_id).await
+    }
+
+    /// Returns `None` if no containerd listens.
+    pub(super) async fn connect() -> Option<Channel> {
         let path = env::var_os("CONTAINERD_ADDRESS").map_or_else(|| DEFAULT_SOCKET.into(), PathBuf::from);
         let connector = service_fn(move |_| {
             let path = path.clone();
             async move { UnixStream::connect(path).await.map(TokioIo::new) }
         });
-        let Ok(channel) = Endpoint::from_static("http://containerd").connect_with_connector(connector).await else {
-            return Ok(None);
-        };
+        Endpoint::from_static("http://containerd").connect_with_connector(connector).await.ok()
+    }
 
+    /// As [`Self::find`], on an open connection.
+    pub(super) async fn find_at(channel: &Channel, cni_id: &str) -> Result<Option<(Self, Container)>, Status> {
         // Both parts of the id may have hyphens.
         let mut lookups = Vec::new();
         for (at, _) in cni_id.match_indices('-').filter(|(at, _)| (1..=MAX_NAMESPACE).contains(at)) {

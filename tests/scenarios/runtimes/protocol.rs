@@ -127,6 +127,8 @@ fn bad_input_leaves_nothing_behind_before_release() -> Result<()> {
             (with_variable(&call, "CNI_NETNS", &cluster.hosts()[0].netns.path().to_string_lossy()), 4, "host's own"),
             (with_variable(&call, "CNI_IFNAME", "lo"), 4, "CNI_IFNAME"),
             (with_variable(&call, "CNI_IFNAME", "a/b"), 4, "CNI_IFNAME"),
+            (with_args("pontoon.allow=name=a:80;name=b:80"), 4, "name=b:80"),
+            (with_args("pontoon.allow-out=a.example:443;b.example:443"), 4, "b.example"),
             (with_args("IP=10.8.0.9"), 7, "10.8.0.9"),
             (with_args("IP=10.7.0.9"), 100, "10.7.0.9"),
             (with_args("MAC=ff:ff:ff:ff:ff:ff"), 7, "ff:ff"),
@@ -218,6 +220,12 @@ fn podman_awaits_only_a_starting_unit_before_release() -> Result<()> {
         let refusal = host.run(&format!("! echo {{}} | {as_user} /usr/libexec/netavark/pontoon create"))?;
         ensure!(refusal.contains("rootless"), "{refusal}");
 
+        // As in a guest of LXC, the namespace's root owns the root folder. This guest has no daemon.
+        let guest = "mount -t tmpfs guest /mnt; cd /mnt; mkdir usr proc; cp -P /lib* .; mount -R /usr usr; \
+                     mount -R /proc proc; chroot . /usr/libexec/netavark/pontoon create";
+        let refusal = host.run(&format!("! echo {{}} | {as_user} --mount sh -ec '{guest}'"))?;
+        ensure!(refusal.contains("systemctl status pontoond"), "{refusal}");
+
         host.run("systemctl stop pontoond pontoond-docker.socket")?;
         fails_with(run("--net app"), "Connection refused; see systemctl status pontoond")?;
         host.run("podman rm --force --time 0 old")?;
@@ -258,5 +266,49 @@ fn the_labels_of_an_image_open_nothing_in_containerd_before_release() -> Result<
         let listed = cluster.cli(0).run("service ls")?.to_string();
         ensure!(!listed.contains("baked") && !listed.contains("8443/"), "{listed}");
         host.ctr_exec("from-image", "ping -c 1 box").map(drop)
+    })
+}
+
+#[test]
+fn a_new_pull_voids_no_label_in_containerd_before_release() -> Result<()> {
+    on_hosts(0, &[Software { containerd: true, ..Software::PODMAN }], |cluster| {
+        create_network(cluster, "app", "")?;
+        let host = cluster.booted(0);
+        let image = format!("docker.io/library/{IMAGE}:latest");
+        let pull = |label: &str| {
+            host.run(&format!(
+                "podman commit -q -c 'LABEL {label}' base {image}; podman save {image} | ctr image import -"
+            ))
+        };
+        let create =
+            |id: &str| host.run(&format!("ctr container create --label pontoon.name=my-{id} {image} {id} true"));
+        // nerdctl sends these calls at each start and stop, and `ctr` only for a new container.
+        let call = |command: &str, id: &str| {
+            let config = json!({"cniVersion": "1.0.0", "name": "app", "type": "pontoon"});
+            let variables = format!("CNI_CONTAINERID=default-{id} CNI_NETNS=/run/netns/box CNI_IFNAME=eth0");
+            host.run(&format!("echo '{config}' | CNI_COMMAND={command} {variables} pontoon >&2"))
+        };
+
+        host.run(&format!("ip netns add box; podman create --name base {IMAGE} true"))?;
+        pull("pontoon.aliases=baked")?;
+        create("db")?;
+        create("unstarted")?;
+        call("ADD", "db")?;
+        call("DEL", "db")?;
+        lists(cluster, &[])?;
+
+        pull("version=2")?;
+        host.run("systemctl restart pontoond")?;
+        call("ADD", "db")?;
+        lists(cluster, &["my-db"])?;
+        ensure!(!cluster.cli(0).run("network inspect app")?["endpoints"].to_string().contains("\"baked\""));
+        call("DEL", "db")?;
+
+        fails_with(call("ADD", "unstarted"), "create the container again")?;
+        host.run("ctr container rm db unstarted")?;
+        create("unstarted")?;
+        call("ADD", "unstarted")?;
+        let has_one_file = "test $(find /var/lib/pontoon/ -path '*/inherited/*' | wc -l) = 1";
+        wait_for("the removal of the file of db", SOON, || host.run(has_one_file)).map(drop)
     })
 }

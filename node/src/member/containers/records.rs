@@ -36,6 +36,10 @@ impl RecordFiles {
         Self { folder, records: watch::Sender::new(Arc::new(records)) }
     }
 
+    pub(crate) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
     pub(crate) fn all(&self) -> Arc<Records> {
         self.records.borrow().clone()
     }
