@@ -40,6 +40,7 @@ pub mod member;
 mod periodic;
 mod podman;
 pub mod reconcile;
+mod revive;
 mod runtime;
 pub mod serve;
 mod services;

@@ -1,6 +1,7 @@
 //! The adapter for podman (docs/decisions/runtimes.md). `pontoon_rules::engine::podman` decides.
 //!
 //! - `watcher`: keeps the rows equal to podman's containers
+//! - `repair`: gives a running container its lost network back
 //! - `revive`: repeats the starts that have got no answer
 //! - `files`: gives podman the cluster's networks
 //! - `creation`: `podman network create`
@@ -14,33 +15,38 @@ mod client;
 mod creation;
 mod files;
 mod labels;
+mod repair;
 mod revive;
 mod watcher;
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use pontoon_rules::diagnosis::doctor::PodmanSurvey;
 use pontoon_store::model::container::Health;
-use tokio::time::sleep;
 
 pub(crate) use self::creation::create_network;
 pub(crate) use self::watcher::rows;
 use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::periodic::repeat;
+use crate::runtime::search::wait_for_files;
 use crate::runtime::{Described, known_record};
 
 /// Name of the background task that fails while podman does not answer.
 pub(crate) const TASK: &str = "podman";
-/// Paths of podman's program.
-const PROGRAMS: [&str; 2] = ["/usr/bin/podman", "/usr/local/bin/podman"];
+/// Kind of the repairs, in the counters of drift.
+const REPAIR: &str = "podman-container";
+/// Folders of podman's program.
+const PROGRAM_FOLDERS: [&str; 2] = ["/usr/bin", "/usr/local/bin"];
 /// Default of `netavark_plugin_dirs` in containers.conf.
 const PLUGIN_FOLDERS: [&str; 4] =
     ["/usr/libexec/netavark", "/usr/local/libexec/netavark", "/usr/lib/netavark", "/usr/local/lib/netavark"];
-/// Interval of the searches for podman, on a host that has only CNI.
-const SEARCH_INTERVAL: Duration = Duration::from_secs(5);
+
+/// Returns the folders that [`is_set_up`] reads.
+pub(crate) fn folders() -> Vec<&'static str> {
+    [&PROGRAM_FOLDERS[..], &PLUGIN_FOLDERS].concat()
+}
 
 /// Returns whether podman is installed, and has the plugin. The daemon touches no other podman.
 pub(crate) fn is_set_up() -> bool {
@@ -48,7 +54,7 @@ pub(crate) fn is_set_up() -> bool {
 }
 
 fn is_installed() -> bool {
-    PROGRAMS.iter().any(|program| Path::new(program).exists())
+    PROGRAM_FOLDERS.iter().any(|folder| Path::new(folder).join("podman").exists())
 }
 
 /// Returns the facts about a starting container that podman's call lacks.
@@ -66,12 +72,10 @@ pub(crate) async fn describe(member: &Member, id: &str) -> Described {
 pub(crate) async fn run(daemon: Arc<Daemon>, member: Arc<Member>) {
     let work = async {
         let _ = member.changes().wait_for(|_| member.own_node().is_some_and(|node| !node.voter_only)).await;
-        while !is_set_up() {
-            sleep(SEARCH_INTERVAL).await;
-        }
+        wait_for_files(&folders(), is_set_up).await;
 
         let files = repeat(daemon.tasks.task("podman-files"), files::FileKeeper::new(&daemon, &member));
-        tokio::join!(files, watcher::run(&member, daemon.tasks.task(TASK)), revive::run(&daemon));
+        tokio::join!(files, watcher::run(&daemon, &member, daemon.tasks.task(TASK)), revive::run(&daemon, &member));
     };
     member.unless_stopped(work).await;
 }

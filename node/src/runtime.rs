@@ -1,10 +1,12 @@
 //! The interface for the engines that call `pontoon` as a plugin (docs/decisions/runtimes.md). The adapters `podman` and
 //! `cni` know the habits of these engines, and this module knows the table.
 //!
+//! - `search`: notices such an engine
 //! - `start`: puts a container on a network
 //! - `details`: gives the labels of the containers to the features
 
 pub(crate) mod details;
+pub(crate) mod search;
 mod start;
 
 use std::sync::Arc;
@@ -56,11 +58,14 @@ pub(crate) struct Described {
 impl Interface {
     /// Returns the endpoint of the running container.
     fn endpoint(&self, member: &Member) -> Option<Endpoint> {
+        // Podman has one interface for each network, and a repair does not know its name.
+        let takes_any = self.runtime == Runtime::Podman;
+
         let view = member.view();
         let is_meant = |own: &&Endpoint| {
             own.runtime == Some(self.runtime)
                 && own.container_id.as_ref() == Some(&self.container_id)
-                && own.placement.as_ref().is_some_and(|placement| placement.ifname == self.ifname)
+                && own.placement.as_ref().is_some_and(|placement| takes_any || placement.ifname == self.ifname)
                 && view.networks.get(&own.network).is_some_and(|network| network.name == self.network)
         };
 

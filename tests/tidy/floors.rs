@@ -27,6 +27,7 @@ const HOUSES: [(&str, &[&str]); 3] = [
             "docker",
             "runtime",
             "start",
+            "revive",
             "daemon",
             "engine",
             "services",

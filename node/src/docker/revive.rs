@@ -1,38 +1,25 @@
-//! Containers that could not start, because pontoond or the majority did not answer. Docker never repeats a failed
-//! start, also with a restart policy.
+//! Docker's part of [`crate::revive`].
 
 use std::convert::Infallible;
-use std::time::Duration;
 
-use pontoon_proto::ShellCommand;
+use pontoon_proto::{ShellCommand, UNANSWERED};
 use pontoon_rules::containers::seen::SeenContainer;
 use pontoon_rules::containers::takeover::conflict_cure;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_store::model::owner::Owner;
-use tokio::time::sleep;
-use tracing::{info, warn};
+use tracing::warn;
 
-use super::UNANSWERED;
 use super::context::EngineSync;
 use super::engine::{Engine, EngineError, ScanScope};
 use super::listed::{EndpointSettings, Inspection};
 use super::watcher::EngineWatcher;
 use crate::member::Member;
+pub(super) use crate::revive::is_displaced;
+use crate::revive::{Cure, RevivalRounds, note_start};
 
-/// Time for the engine to record a failed start.
-const RECORDING_TIME: Duration = Duration::from_secs(1);
 /// Parts of the engine's own errors for a plugin that does not answer (moby: pkg/plugins). A start that has not
 /// reached pontoond leaves no other trace, and the engine's state has no code for the cause.
 const UNREACHED: [&str; 3] = ["/NetworkDriver.", "/IpamDriver.", "plugin \"pontoon\" not found"];
-
-/// Treatment of a stopped container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Cure {
-    /// The container has a restart policy: pontoond starts the container.
-    Start,
-    /// Only the user knows whether the container is still wanted.
-    Name,
-}
 
 /// Returns the treatment of a container; `None` unless its latest start has failed for want of an answer.
 fn cure(found: &Inspection) -> Option<Cure> {
@@ -41,10 +28,7 @@ fn cure(found: &Inspection) -> Option<Cure> {
         return None;
     }
 
-    // The user has seen the failure of a container that has never run.
-    let has_run = found.state.status == "exited";
-    let has_policy = !matches!(&*found.host_config.restart_policy.name, "" | "no");
-    Some(if has_run && has_policy { Cure::Start } else { Cure::Name })
+    Some(Cure::of(found.state.status == "exited", &found.host_config.restart_policy.name))
 }
 
 /// Starts or names these containers after each return of the quorum, and once for each connection to the engine.
@@ -53,11 +37,10 @@ pub(super) async fn run(
     engine: &Engine,
     watcher: &EngineWatcher<'_>,
 ) -> Result<Infallible, EngineError> {
-    let mut seen_returns = 0;
+    let mut rounds = RevivalRounds::default();
 
     loop {
-        seen_returns = sync.facts.quorum.wait_return(seen_returns).await;
-        sleep(RECORDING_TIME).await;
+        rounds.wait(&sync.facts.quorum).await;
 
         // The engine sends no event when a stopped container gets a network.
         watcher.scan(ScanScope::Containers).await?;
@@ -79,12 +62,6 @@ pub(super) async fn run(
             }
         }
     }
-}
-
-/// Returns whether a container has lost a network in a takeover. Such a container has its own warning.
-pub(super) fn is_displaced(member: &Member, container_id: &str) -> bool {
-    let table = member.table().current();
-    table.holdings.values().flat_map(|holding| holding.displaced()).any(|displaced| displaced.id == container_id)
 }
 
 /// Returns the reason and the cure if the container would start without a network. Docker 29 deletes a network from a
@@ -127,11 +104,7 @@ async fn treat(sync: &EngineSync, engine: &Engine, container: &SeenContainer, cu
     let why = match cure {
         Cure::Name => "its start failed while the cluster did not answer".to_owned(),
         Cure::Start => match engine.start(container).await {
-            Ok(()) => {
-                info!(name, "started a container whose start had failed while the cluster did not answer");
-                sync.member.count_repair("docker-container", format!("container {name} was started again"));
-                return;
-            }
+            Ok(()) => return note_start(&sync.member, "docker-container", name),
             Err(error) => error.to_string(),
         },
     };

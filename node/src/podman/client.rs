@@ -90,6 +90,12 @@ pub(super) async fn members(pod: &str) -> Result<Vec<String>, DaemonError> {
     Ok(members.filter_map(|member| member["Id"].as_str()).map(str::to_owned).collect())
 }
 
+/// Returns the name of a pod.
+pub(super) async fn pod_name(pod: &str) -> Result<String, DaemonError> {
+    let found: Value = get(&format!("/pods/{}/json", encoded(pod))).await?.unwrap_or_default();
+    found["Name"].as_str().map(str::to_owned).ok_or_else(|| failed("the pod is gone"))
+}
+
 /// Returns the labels of an image; `None` if the image is gone. A container with `--rootfs` has the empty image.
 pub(super) async fn image_labels(image: &str) -> Result<Option<Labels>, DaemonError> {
     if image.is_empty() {

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::podman::files::{NetworkFiles, plan_files};
+use pontoon_rules::engine::podman::files::{NetworkFiles, composed_networks, plan_files, uncompared_warning};
 use pontoon_rules::engine::podman::networks::{PodmanNetwork, option_warnings};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
@@ -35,6 +35,8 @@ pub(super) struct FileKeeper<'a> {
     member: &'a Member,
     /// Networks at the latest run.
     networks: Vec<Network>,
+    /// Names of the networks that podman-compose used at the latest run.
+    composed: BTreeSet<String>,
     /// Time of the folder at the latest run.
     modified: Option<SystemTime>,
     /// Networks that have had a file, each with the time at which the file went missing.
@@ -47,13 +49,16 @@ impl Periodic for FileKeeper<'_> {
         self.modified = modified();
         let files = read(Path::new(FOLDER));
         self.networks = self.member.view().networks.values().cloned().collect();
+        self.composed = self.composed();
         self.note_missing(&files);
 
         let absent_for = |network: &Network| self.missing_since.get(&network.id)?.map(|since| since.elapsed());
         let plan = plan_files(&self.networks, &files, absent_for);
         // A file that podman is just writing looks damaged.
         let is_settled = !plan.has_vacancy && plan.remove.is_empty() && plan.warnings.is_empty();
-        let doubts = option_warnings(&self.member.view(), self.member.node());
+        let mut doubts = option_warnings(&self.member.view(), self.member.node());
+        doubts
+            .extend(self.networks.iter().filter(|network| self.is_uncompared(network, &files)).map(uncompared_warning));
         self.member.warnings.set_texts(Code::PodmanNetwork, plan.warnings.into_iter().chain(doubts));
 
         for network in plan.write {
@@ -82,11 +87,32 @@ impl Periodic for FileKeeper<'_> {
 
 impl<'a> FileKeeper<'a> {
     pub(super) fn new(daemon: &'a Daemon, member: &'a Member) -> Self {
-        Self { daemon, member, networks: Vec::new(), modified: None, missing_since: BTreeMap::new() }
+        Self {
+            daemon,
+            member,
+            networks: Vec::new(),
+            composed: BTreeSet::new(),
+            modified: None,
+            missing_since: BTreeMap::new(),
+        }
     }
 
     fn is_current(&self) -> bool {
-        modified() == self.modified && self.member.view().networks.values().eq(&self.networks)
+        modified() == self.modified
+            && self.composed() == self.composed
+            && self.member.view().networks.values().eq(&self.networks)
+    }
+
+    fn composed(&self) -> BTreeSet<String> {
+        let table = self.member.table().current();
+        let records = self.member.containers.records.all();
+
+        composed_networks(&self.member.view(), &table, &records)
+    }
+
+    /// Returns whether podman-compose uses a network of its project that it has not created on this host.
+    fn is_uncompared(&self, Network { name, .. }: &Network, files: &NetworkFiles) -> bool {
+        self.composed.contains(name) && files.get(name).into_iter().flatten().any(|file| file.id == own_id(name))
     }
 
     fn note_missing(&mut self, files: &NetworkFiles) {
@@ -117,6 +143,11 @@ fn modified() -> Option<SystemTime> {
     fs::metadata(FOLDER).ok()?.modified().ok()
 }
 
+/// Returns the id in a file that the daemon writes. Podman draws the ids of its own files.
+fn own_id(name: &str) -> String {
+    hex::encode(Sha256::digest(format!("pontoon/{name}")))
+}
+
 fn path_of(folder: &Path, name: &str) -> PathBuf {
     folder.join(format!("{name}.json"))
 }
@@ -139,7 +170,7 @@ fn read_own(folder: &Path, name: &str) -> Option<PodmanNetwork> {
 
 /// Adds a file, or replaces one of Pontoon. The file appears at once, and outlasts a power cut.
 fn write(folder: &Path, mut network: PodmanNetwork) -> io::Result<()> {
-    network.id = hex::encode(Sha256::digest(format!("pontoon/{}", network.name)));
+    network.id = own_id(&network.name);
     let unfinished = folder.join(UNFINISHED);
     let path = path_of(folder, &network.name);
 

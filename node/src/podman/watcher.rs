@@ -1,6 +1,7 @@
 //! Keeps the rows and the records equal to podman's containers. Changed rows, events and lists mark a container, and
 //! only its inspection changes the table.
 
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -23,7 +24,8 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{client, files};
+use super::{client, files, repair};
+use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic, changed, repeat};
@@ -39,8 +41,11 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_PER_CONTAINER: Duration = Duration::from_millis(100);
 
 struct PodmanWatcher<'a> {
+    daemon: &'a Daemon,
     member: &'a Member,
     schedule: Mutex<InspectionSchedule>,
+    /// Containers whose repair has failed since the latest list. A failed repair can mark its container again.
+    unrepaired: Mutex<BTreeSet<String>>,
     /// Wakes the inspections.
     marked: Notify,
     /// Requests an early list.
@@ -52,10 +57,12 @@ struct PodmanWatcher<'a> {
 }
 
 /// Watches podman. Never returns.
-pub(super) async fn run(member: &Member, task: Task) {
+pub(super) async fn run(daemon: &Daemon, member: &Member, task: Task) {
     let watcher = PodmanWatcher {
+        daemon,
         member,
         schedule: Mutex::default(),
+        unrepaired: Mutex::default(),
         marked: Notify::new(),
         unlisted: Notify::new(),
         used: SetOnce::new(),
@@ -183,6 +190,7 @@ impl PodmanWatcher<'_> {
         if self.used.initialized() {
             warnings.set_texts(Code::PodmanLabel, label_warnings(&list, &networks));
         }
+        self.unrepaired.lock().clear();
         self.mark(|schedule| {
             schedule.note_list(list, &networks);
             warnings.retain(Code::PodmanUnconnected, |id| schedule.was_running(id));
@@ -251,11 +259,26 @@ impl PodmanWatcher<'_> {
 
         let known = [before, own_rows()].concat();
         let networks = files::own_networks();
-        match answer?.and_then(|found| found.lost_network(&member.view(), &networks, &known)) {
-            Some(text) => _ = member.warnings.put(Code::PodmanUnconnected.of_text(text).about(id)),
+        let found = answer?;
+        let lost = found.as_ref().and_then(|found| found.lost_network(&member.view(), &networks, &known));
+        match found.zip(lost) {
+            Some((found, network)) => self.repair(id, &found, &network).await,
             None => member.warnings.retain(Code::PodmanUnconnected, |subject| subject != id),
         }
         Ok(())
+    }
+
+    /// Gives a container a lost network back, or warns.
+    async fn repair(&self, id: &str, found: &PodmanInspection, network: &str) {
+        if self.unrepaired.lock().contains(id) {
+            return;
+        }
+
+        if let Err(error) = repair::reconnect(self.daemon, self.member, id, found, network).await {
+            self.unrepaired.lock().insert(id.to_owned());
+            let text = found.loss_warning(network, &error.message);
+            self.member.warnings.put(Code::PodmanUnconnected.of_text(text).about(id));
+        }
     }
 
     /// Inspects a container with the members of its pod, and updates its record.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, IMAGE, Project, Software};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::{elapse, wait_for};
 use serde_json::json;
 
@@ -60,7 +61,6 @@ fn the_rows_follow_podmans_containers_before_release() -> Result<()> {
         an_image_opens_nothing(cluster)?;
         health_and_names_follow(cluster)?;
         a_pod_is_one_backend(cluster)?;
-        a_lost_row_is_named(cluster)?;
         changes_without_the_daemon_are_found(cluster)?;
         containers_serve_without_the_socket(cluster)?;
         labels_count_without_events(cluster)
@@ -154,24 +154,6 @@ fn a_pod_is_one_backend(cluster: &Cluster) -> Result<()> {
 
     podman.docker("pod rm -f -t 0 shop")?;
     is_forgotten(cluster, "shop")?;
-    is_quiet(cluster)
-}
-
-fn a_lost_row_is_named(cluster: &Cluster) -> Result<()> {
-    let podman = cluster.podman(0);
-    run_server(podman, "lost", "--stop-timeout 0")?;
-
-    let call = json!({
-        "container_id": podman.docker("inspect -f {{.Id}} lost")?,
-        "container_name": "lost",
-        "network": { "name": "app" },
-        "network_options": { "interface_name": "eth0" },
-    });
-    cluster.booted(0).run(&format!("echo '{call}' | /usr/libexec/netavark/pontoon teardown /run/netns/lost"))?;
-    warns(cluster, &["podman_unconnected", "podman restart lost"])?;
-
-    podman.docker("restart lost")?;
-    shows(cluster, 0, "ps", |answer| answer.to_string().contains("\"lost\""))?;
     is_quiet(cluster)
 }
 
@@ -277,6 +259,7 @@ fn no_wish_is_dropped(cluster: &Cluster) -> Result<()> {
     for (flags, reason) in [
         ("-o isolate=true", "isolate"),
         ("--label pontoon.encrypted=maybe", "neither true nor false"),
+        ("-o metric=50", "metric"),
         ("--dns 192.0.2.1", "--dns"),
         ("--route 10.9.0.0/24,10.8.0.1", "--route"),
         ("--ipam-driver dhcp", "--ipam-driver"),
@@ -291,6 +274,11 @@ fn no_wish_is_dropped(cluster: &Cluster) -> Result<()> {
 
     let inside = podman.docker(&format!("run --rm --net full {IMAGE} ip address show eth0"))?;
     ensure!(["mtu 1300", "inet 10.77.0.12", "inet6 fd"].iter().all(|text| inside.contains(text)), "{inside}");
+
+    podman.docker("network update --dns-add 192.0.2.1 full")?;
+    podman.refuses(&format!("run --rm --net full {IMAGE} true"), &["--dns-drop"])?;
+    podman.docker("network update --dns-drop 192.0.2.1 full")?;
+    podman.docker(&format!("run --rm --net full {IMAGE} true"))?;
     lists(cluster, &["full"])?;
     is_quiet(cluster)
 }
@@ -339,4 +327,89 @@ fn podman_compose_works(cluster: &Cluster) -> Result<()> {
     }
     shows(cluster, 0, "network inspect srv_default", |answer| answer["network"]["multicast"] == true)?;
     is_quiet(cluster)
+}
+
+#[test]
+fn podman_compose_ignores_no_setting_in_silence_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        let host = cluster.booted(0);
+        let compose = |line: &str| host.run(&format!("cd /srv && podman-compose {line}"));
+        host.write("/srv/compose.yaml", &compose_file(""))?;
+        compose("up -d")?;
+        compose("down")?;
+
+        // A new daemon gives podman the network back at once.
+        host.run("systemctl restart pontoond")?;
+        lists(cluster, &["srv_default"])?;
+        host.write("/srv/compose.yaml", &compose_file("labels: {pontoon.egress: enforce}"))?;
+        compose("up -d")?;
+        warns(cluster, &["srv_default", "plain", "egress off", "podman-compose down; podman-compose up -d"])?;
+
+        compose("down")?;
+        fails_with(compose("up -d"), "pontoon.egress")?;
+        cluster.cli(0).run("policy mode srv_default enforce --egress")?;
+        compose("up -d")?;
+        answers("web", |line| host.podman().exec("front", line))?;
+        is_quiet(cluster)
+    })
+}
+
+#[test]
+fn a_lost_row_is_repaired_or_named_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        create_network(cluster, "app", "--ipv6")?;
+        let host = cluster.booted(0);
+        let podman = host.podman();
+        let options = "--name lost --network-alias front -l pontoon.service=web -p 8080:80 --stop-timeout 0";
+        let id = podman.docker(&format!("run -d --net app {options} {IMAGE} {}", server("front")))?;
+        run_server(podman, "client", "")?;
+
+        let call =
+            json!({"container_id": id, "network": {"name": "app"}, "network_options": {"interface_name": "eth0"}});
+        let lose = || host.run(&format!("echo '{call}' | /usr/libexec/netavark/pontoon teardown /run/netns/lost"));
+        let addresses = || host.run("podman exec lost ip address show eth0 | grep -E 'ether|global'");
+        let before = addresses()?;
+        lose()?;
+        shows(cluster, 0, "status", |status| status.to_string().contains("lost got its network app back"))?;
+
+        assert_eq!(addresses()?, before);
+        answers("front", |line| podman.exec("client", line))?;
+        has_state(cluster, "lost", "ready")?;
+        ensure!(podman.exec("client", &format!("nc -w 2 {} 8080", cluster.hosts()[0].address))?.trim() == "front");
+
+        // Another container takes the address while the daemon cannot ask podman.
+        let address = podman.docker("inspect -f {{.NetworkSettings.Networks.app.IPAddress}} lost")?;
+        host.run("systemctl stop podman.socket podman.service")?;
+        lose()?;
+        run_server(podman, "rival", &format!("--ip {address}"))?;
+        host.run("systemctl start podman.socket")?;
+        warns(cluster, &["podman_unconnected", &address, "podman restart lost"])?;
+
+        podman.docker("restart lost")?;
+        answers("front", |line| podman.exec("client", line))?;
+        is_quiet(cluster)
+    })
+}
+
+#[test]
+fn a_host_pays_for_podman_only_after_its_installation_before_release() -> Result<()> {
+    on_hosts(0, &[Software { docker: true, ..Software::PODMAN }], |cluster| {
+        let host = cluster.booted(0);
+        host.write("/etc/cni/net.d/other.conf", "{}")?;
+        host.run("rm /usr/libexec/netavark/pontoon; systemctl restart pontoond")?;
+        cluster.cli(0).run("network create app --wait")?;
+        run_server(host.docker(), "web", "-p 8080:80")?;
+
+        // Each search reads the CNI files, and so sets their time of access.
+        let is_unread = "test $(stat -c %X /etc/cni/net.d/other.conf) = 0";
+        let forget = "touch --no-dereference -a -d @0 /etc/cni/net.d/other.conf";
+        wait_for("a time without a search", SOON, || host.run(&format!("{forget}; sleep 6; {is_unread}")))?;
+        ensure!(!host.run("nft list tables")?.contains(".ports"));
+        lists(cluster, &[])?;
+
+        host.run("mkdir -p /usr/local/lib/netavark")?;
+        wait_for("a search", SOON, || host.run(&format!("! {is_unread}")))?;
+        host.run("ln -s $(command -v pontoon) /usr/local/lib/netavark/")?;
+        lists(cluster, &["app"])
+    })
 }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use pontoon_model::container::Health;
 use pontoon_model::object::Labels;
 use pontoon_model::port::Protocol;
+use pontoon_proto::v1::ForwardedPorts;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -91,7 +92,8 @@ pub struct PodmanEntry {
 #[derive(Debug, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
 pub struct PodmanContainer {
-    pub(super) name: String,
+    /// Name.
+    pub name: String,
     /// Id of the image; empty with `--rootfs`.
     pub image: String,
     pub(super) image_name: String,
@@ -141,9 +143,33 @@ struct RunConfig {
 struct RunNetworks {
     sandbox_key: String,
     #[serde(deserialize_with = "nullable")]
-    ports: BTreeMap<String, IgnoredAny>,
+    ports: BTreeMap<String, Option<Vec<RunPort>>>,
     #[serde(deserialize_with = "nullable")]
-    networks: BTreeMap<String, IgnoredAny>,
+    networks: BTreeMap<String, RunInterface>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct RunPort {
+    host_ip: String,
+    host_port: String,
+}
+
+/// The interface of a running container, as podman has recorded it at the start.
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct RunInterface {
+    /// IPv4 address, or empty.
+    #[serde(rename = "IPAddress")]
+    pub ipv4: String,
+    /// IPv6 address, or empty.
+    #[serde(rename = "GlobalIPv6Address")]
+    pub ipv6: String,
+    /// MAC.
+    pub mac_address: String,
+    /// Further names.
+    #[serde(deserialize_with = "nullable")]
+    pub aliases: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]
@@ -164,6 +190,33 @@ impl PodmanContainer {
     /// Returns the labels, with those of the image.
     pub fn labels(&self) -> &Labels {
         &self.config.labels
+    }
+
+    /// Returns the path of the network namespace.
+    pub fn netns(&self) -> &str {
+        &self.network_settings.sandbox_key
+    }
+
+    /// Returns the interface on a network.
+    pub fn interface(&self, network: &str) -> Option<&RunInterface> {
+        self.network_settings.networks.get(network)
+    }
+
+    /// Returns the ports of `-p`. Podman 5 shows a port for both families as one at `0.0.0.0`.
+    pub fn forwarded(&self) -> Vec<ForwardedPorts> {
+        let parse = |inside: &str, outside: &RunPort| {
+            let (target, protocol) = inside.split_once('/')?;
+            Some(ForwardedPorts {
+                address: outside.host_ip.clone(),
+                port: outside.host_port.parse().ok()?,
+                target: target.parse().ok()?,
+                count: 1,
+                protocol: protocol.to_owned(),
+            })
+        };
+
+        let ports = self.network_settings.ports.iter();
+        ports.flat_map(|(inside, all)| all.iter().flatten().filter_map(move |outside| parse(inside, outside))).collect()
     }
 
     pub(super) fn is_on(&self, network: &str) -> bool {

@@ -65,19 +65,24 @@ impl PodmanInspection {
         ContainerRecord { is_stopping, resolv_conf, is_inspected: true, ..record }
     }
 
-    /// Returns a warning if the container runs on one of the `networks` without a row.
+    /// Returns one of the `networks` on which the container runs without a row.
     pub fn lost_network(&self, view: &State, networks: &BTreeSet<String>, rows: &[Endpoint]) -> Option<String> {
         let is_on = |row: &Endpoint, name| view.network_named(name).is_some_and(|network| network.id == row.network);
         let has_row = |name| rows.iter().any(|row| row.is_up() && is_on(row, name));
         let mut names = networks.iter().map(String::as_str);
         let lost = names.find(|name| self.container.is_running() && self.container.is_on(name) && !has_row(*name))?;
 
+        Some(lost.to_owned())
+    }
+
+    /// Returns the warning for a lost network that the daemon cannot give back.
+    pub fn loss_warning(&self, lost: &str, why: &str) -> String {
         let name = &self.container.name;
         let restart = match self.container.held_pod() {
             Some(pod) => ShellCommand::new("podman pod restart").arg(Endpoint::short_id(pod)),
             None => ShellCommand::new("podman restart").arg(name),
         };
-        Some(format!("container {name} of podman runs without its network {lost}; run {restart}"))
+        format!("container {name} of podman runs without its network {lost}: {why}; run {restart}")
     }
 
     /// Returns the worst health. An ended member counts only with a health check, because it may have been a job.

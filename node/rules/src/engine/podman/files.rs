@@ -1,18 +1,25 @@
 //! The files that give podman the cluster's networks. A file belongs to Pontoon if it names Pontoon's driver.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use pontoon_model::object::Network;
+use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::networks::PodmanNetwork;
+use crate::containers::compose;
+use crate::containers::runtime::Records;
 use crate::containers::seen::SeenEngine;
+use crate::containers::table::Table;
 use crate::engine::{Removal, absence, is_name};
 
 /// The modes of `--network`, and the default network, which has no file: a file with its name would replace it.
 const RESERVED_NAMES: [&str; 10] =
     ["podman", "bridge", "container", "default", "host", "none", "ns", "pasta", "private", "slirp4netns"];
+
+/// Label with which podman-compose marks its containers, and the networks that its `down` removes.
+const COMPOSE_PROJECT: &str = "io.podman.compose.project";
 
 /// Podman's files by the name of their network. `None`: the file is foreign or unreadable.
 pub type NetworkFiles = BTreeMap<String, Option<PodmanNetwork>>;
@@ -64,4 +71,35 @@ pub fn plan_files(
     let ours = files.iter().filter(|(_, file)| file.is_some()).map(|(name, _)| name);
     plan.remove = ours.filter(|name| networks.iter().all(|network| network.name != **name)).cloned().collect();
     plan
+}
+
+/// Returns the names of the networks on which podman-compose runs a container of the network's own project.
+pub fn composed_networks(view: &State, table: &Table, records: &Records) -> BTreeSet<String> {
+    let running = table.runtime_rows().map(|row| &row.endpoint).filter(|own| own.is_up());
+    let names = running.filter_map(|own| {
+        let network = view.networks.get(&own.network)?;
+        let project = records.get(own.container_id.as_ref()?)?.labels.get(COMPOSE_PROJECT)?;
+
+        (network.labels.get(compose::PROJECT) == Some(project)).then(|| network.name.clone())
+    });
+    names.collect()
+}
+
+/// Returns the warning for such a network if the daemon has written its file. podman-compose tells its settings only
+/// when it creates a network.
+pub fn uncompared_warning(network: &Network) -> String {
+    let name = &network.name;
+    let protection = if network.encrypted { "encrypted" } else { "plain" };
+    let remove = if network.labels.contains_key(COMPOSE_PROJECT) {
+        String::new()
+    } else {
+        format!("{}; ", ShellCommand::new("podman network rm").arg(name))
+    };
+
+    format!(
+        "podman-compose has ignored its file's settings for the existing network {name}, which is {protection}, with \
+         policy {} and egress {}; to compare them, run podman-compose down; {remove}podman-compose up -d",
+        network.policy(),
+        network.egress_mode()
+    )
 }

@@ -127,7 +127,8 @@ fn only_a_running_container_without_a_running_row_has_lost_its_network() {
     let view = state(vec![app()], Vec::new());
     let lost = |changes, row| inspected(changes).lost_network(&view, &ours(), &[row]);
 
-    assert!(lost(json!({}), stopped()).unwrap().ends_with("podman restart web"));
+    assert_eq!(lost(json!({}), stopped()).unwrap(), "app");
+    assert!(inspected(json!({})).loss_warning("app", "no majority").ends_with("podman restart web"));
     assert_eq!(lost(json!({}), running()), None);
     assert_eq!(lost(json!({ "State": { "Status": "exited" } }), stopped()), None);
 }
