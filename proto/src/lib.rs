@@ -121,6 +121,10 @@ pub const IF_MISSING: &str = "pontoon-if-missing";
 /// Key in the metadata of the answer to such a request, if the object was as requested.
 pub const UNCHANGED: &str = "pontoon-unchanged";
 
+/// Start of a plugin's error that can end without a user. Engines keep only the text of an error.
+#[doc(hidden)]
+pub const UNANSWERED: &str = "Pontoon cannot answer now: ";
+
 /// Default UDP port for VXLAN (RFC 7348, section 5).
 pub const DEFAULT_VXLAN_PORT: u16 = 4789;
 
@@ -130,6 +134,10 @@ pub const DEFAULT_TUNNEL_PORT: u16 = 51871;
 /// Port at which an exposed host answers its own DNS queries. A rule leads port 53 there, so that another server
 /// can still bind port 53 on all addresses.
 pub const HOST_DNS_PORT: u16 = 7353;
+
+/// First search domain of podman's containers. Without this domain, the host's `db.corp.example` would win over `db`.
+#[doc(hidden)]
+pub const PODMAN_DOMAIN: &str = "dns.podman";
 
 impl v1::Network {
     /// Returns whether the network is encrypted, for tables: `yes`, `no`, `switching on` or `switching off`.
