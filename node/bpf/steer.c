@@ -2,7 +2,7 @@
 //
 // The program is attached to the container's network namespace. It runs when the kernel looks up the socket of a
 // datagram or of a new connection. It changes no packet. The program outlives the daemon: until its deadline, queries
-// get no answer, and afterwards they reach Docker's resolver again.
+// get no answer, and afterwards they reach Docker's resolver again, unless the namespace has the program `seal`.
 //
 // `make bpf` compiles this file to steer.o. `make bpf-check` checks that steer.o matches this file.
 // The program calls no GPL-only helper, so it can use the project's licence.
@@ -63,6 +63,14 @@ SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {
         return SK_PASS;
     // The kernel reports a dropped datagram to the client, and the client would give up at once. The sink is silent.
     return select_socket(ctx, key) || (key == UDP && select_socket(ctx, SINK)) ? SK_PASS : SK_DROP;
+}
+
+// Closes Docker's resolver for a container under enforced egress rules: on each port, and for each source. The daemon
+// loads this program with maps of its own. A socket that `steer` selects wins over the sink and over a drop.
+SEC("sk_lookup") int seal(struct bpf_sk_lookup *ctx) {
+    if (ctx->family != AF_INET || ctx->local_ip4 != DOCKER || is_late())
+        return SK_PASS;
+    return ctx->protocol == IPPROTO_UDP && select_socket(ctx, SINK) ? SK_PASS : SK_DROP;
 }
 
 char LICENCE[] SEC("license") = "MIT";

@@ -22,10 +22,10 @@ const DOCKER_TTL: u32 = 600;
 /// Length of a DNS header, in bytes (RFC 1035, section 4.1.1).
 pub(super) const HEADER_BYTES: usize = 12;
 /// Maximum length of a UDP response that every client accepts, in bytes (RFC 1035, section 2.3.4).
-const PLAIN_UDP_BYTES: u16 = 512;
+pub(super) const PLAIN_UDP_BYTES: u16 = 512;
 /// Maximum length of a UDP response with EDNS, in bytes. Large datagrams are safe because the response stays on the
 /// host.
-const EDNS_UDP_BYTES: u16 = 4096;
+pub(super) const EDNS_UDP_BYTES: u16 = 4096;
 /// Maximum length of a label, in bytes. A greater length byte starts a pointer or another type of label.
 const MAX_LABEL_BYTES: u8 = 63;
 /// Length of the type and the class that end a question, in bytes.
@@ -71,7 +71,7 @@ pub(super) enum Reaction {
 /// Valid query.
 #[derive(Debug)]
 pub(super) struct Query {
-    message: Message,
+    pub(super) message: Message,
     /// Subject of the query; `None` if no container can match.
     subject: Option<Subject>,
 }
@@ -249,6 +249,13 @@ pub(super) fn answer(query: &Query, transport: Transport, found: Vec<RData>) -> 
     response(&reply, limit, kind)
 }
 
+/// Builds the response for a name with these addresses.
+pub(super) fn answer_addresses(query: &Query, transport: Transport, mut addresses: Vec<IpAddr>) -> Reaction {
+    addresses.retain(|address| families(query.message.queries[0].query_type()).contains(&Family::of(*address)));
+    addresses.shuffle(&mut rand::rng());
+    answer(query, transport, addresses.into_iter().map(address_record).collect())
+}
+
 /// Builds a response with an error code.
 pub(super) fn refusal(query: &Query, code: ResponseCode) -> Reaction {
     let mut reply = reply_to(&query.message);
@@ -264,6 +271,11 @@ pub(super) fn failure(message: &[u8]) -> Option<Vec<u8>> {
     let flags = FLAG_RESPONSE | (message[2] & FLAG_RECURSION_DESIRED);
     let id_and_flags = [message[0], message[1], flags, FLAG_RECURSION_AVAILABLE | CODE_SERVER_FAILURE];
     Some([&id_and_flags[..], &COUNTS_OF_ONE_QUESTION, question].concat())
+}
+
+/// Returns [`failure`] as a reaction.
+pub(super) fn server_failure(message: &[u8], kind: AnswerKind) -> Reaction {
+    failure(message).map_or(Reaction::Nothing, |bytes| Reaction::Answer(bytes, kind))
 }
 
 /// Returns the question section of a message with one question: name, type and class. The first name of a

@@ -2,65 +2,55 @@
 //! (docs/decisions/names.md).
 //!
 //! - `listeners`: answers or forwards the queries of one container
-//! - `fallback`: the host's name server, for a container without a real one
+//! - `fallback`: stands in for the name server of podman's bridges
 
 mod fallback;
 mod listeners;
 
 use std::collections::BTreeMap;
+use std::io;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
-use std::{io, mem};
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use pontoon_rules::features::dns::restricted::enforcing;
 use pontoon_rules::features::dns::{CaughtClient, caught_clients, gets_names};
 use pontoon_store::Cadence;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::rt::sleep_until;
 use pontoon_store::tasks::Task;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::Notify;
 use tokio::task::{JoinSet, spawn_blocking};
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
+use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use self::listeners::OpenCatch;
 use super::lookup::Lookups;
-use super::{CHECK_INTERVAL, RETRY_DELAY, Resolver, START_TIMEOUT, after_changes, redirect_error};
+use super::rounds::Rounds;
+use super::{CHECK_INTERVAL, Resolver, after_changes, redirect_error};
 use crate::kernel::KernelError;
 use crate::member::Member;
 
-/// Time for which queries wait for the next member of this process, as after a change of the node's role.
+/// Maximum time for which queries wait for the next member of this process, as after a change of the node's role.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The part of the task's state that outlasts a member.
 #[derive(Debug, Default)]
 pub(super) struct Catches {
-    /// Callers that wait for the next round.
-    waiting: Mutex<Vec<oneshot::Sender<()>>>,
-    /// Wakes the task for these callers.
-    requested: Notify,
-    /// Catches of the previous member, by the key of their namespace.
-    handed_over: Mutex<BTreeMap<String, Weak<OpenCatch>>>,
+    pub(super) rounds: Rounds,
+    /// Catches of this process, by the key of their namespace.
+    begun: Mutex<BTreeMap<String, BegunCatch>>,
+    /// Tells the previous member that a round has taken over its catches.
+    taken_over: Notify,
 }
 
-impl Catches {
-    /// Waits for a round that has seen the present view. Returns false after [`START_TIMEOUT`].
-    pub(super) async fn wait_round(&self) -> bool {
-        let round = async {
-            loop {
-                let (sender, done) = oneshot::channel();
-                self.waiting.lock().push(sender);
-                self.requested.notify_one();
-
-                // A member that stops drops the senders of its last round.
-                if done.await.is_ok() {
-                    return;
-                }
-            }
-        };
-        timeout(START_TIMEOUT, round).await.is_ok()
-    }
+/// A catch that may have ended.
+#[derive(Debug, Clone)]
+struct BegunCatch {
+    open: Weak<OpenCatch>,
+    ended: CancellationToken,
 }
 
 /// Returns whether this host has a container for [`run`].
@@ -83,7 +73,7 @@ pub(crate) async fn serve_attached(member: &Member, names: &Resolver, endpoint: 
     if has_asked {
         member.containers.note_runtime();
         // The container is attached. After a timeout, its names only come later.
-        names.catches.wait_round().await;
+        names.catches.rounds.wait().await;
     }
 }
 
@@ -97,10 +87,9 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
     };
     member.unless_stopped(caught.keep_up(task)).await;
 
-    let kept: Vec<_> = caught.served.into_iter().map(|(key, container)| (key, container.open)).collect();
-    *names.catches.handed_over.lock() = kept.iter().map(|(key, open)| (key.clone(), Arc::downgrade(open))).collect();
+    let kept: Vec<_> = caught.served.into_values().map(|container| container.open).collect();
     tokio::spawn(async move {
-        sleep(HANDOVER_TIMEOUT).await;
+        let _ = timeout(HANDOVER_TIMEOUT, names.catches.taken_over.notified()).await;
         drop(kept);
     });
 }
@@ -142,8 +131,9 @@ impl CaughtContainers {
         let mut is_check = false;
 
         loop {
-            let waiting = mem::take(&mut *names.catches.waiting.lock());
+            let callers = names.catches.rounds.begin();
             changes.borrow_and_update();
+            let enforced = enforcing(&self.member.view());
 
             // A running task shows no failure.
             if self.failures.is_empty() {
@@ -151,14 +141,12 @@ impl CaughtContainers {
             }
             self.follow(is_check).await;
             task.end(self.failures.values().next().map_or(Ok(()), Err));
-            for caller in waiting {
-                // The caller may have given up.
-                let _ = caller.send(());
-            }
+            names.catches.taken_over.notify_waiters();
+            callers.release();
 
             is_check = tokio::select! {
-                () = after_changes(changes.clone()) => false,
-                () = names.catches.requested.notified() => false,
+                () = after_changes(&self.member, changes.clone(), &enforced) => false,
+                () = names.catches.rounds.requested.notified() => false,
                 () = sleep_until(check_due), if !self.served.is_empty() || !self.failures.is_empty() => true,
             };
             if is_check {
@@ -207,10 +195,9 @@ impl CaughtContainers {
         }
     }
 
-    /// Returns the catch that this process has in a namespace.
-    fn existing(&self, key: &str) -> Option<Arc<OpenCatch>> {
-        let own = self.served.get(key).map(|container| container.open.clone());
-        own.or_else(|| self.names.catches.handed_over.lock().remove(key)?.upgrade())
+    /// Returns the latest catch of this process in a namespace.
+    fn existing(&self, key: &str) -> Option<BegunCatch> {
+        self.names.catches.begun.lock().get(key).cloned()
     }
 
     fn serve(&mut self, client: CaughtClient, open: Arc<OpenCatch>) {
@@ -221,6 +208,10 @@ impl CaughtContainers {
             return;
         }
 
+        let mut begun = self.names.catches.begun.lock();
+        begun.retain(|_, catch| !catch.ended.is_cancelled());
+        begun.insert(key.clone(), BegunCatch { open: Arc::downgrade(&open), ended: open.ended.clone() });
+
         info!(netns = client.sandbox.netns, "answering DNS queries");
         let lookups = Arc::new(Lookups::new(self.member.clone(), self.names.clone(), client.endpoints.clone()));
         let listeners = listeners::spawn(&open, &lookups);
@@ -229,23 +220,13 @@ impl CaughtContainers {
 }
 
 /// Begins or adapts the catch of a container. Returns `None` if the namespace is gone.
-async fn prepare(
-    client: CaughtClient,
-    existing: Option<Arc<OpenCatch>>,
-) -> Result<Option<Arc<OpenCatch>>, KernelError> {
-    if let Ok(prepared) = try_prepare(client.clone(), existing.clone()).await {
-        return Ok(prepared);
+async fn prepare(client: CaughtClient, begun: Option<BegunCatch>) -> Result<Option<Arc<OpenCatch>>, KernelError> {
+    let existing = begun.as_ref().and_then(|begun| begun.open.upgrade());
+    // After `podman network reload`, the previous catch can still own the table.
+    if let Some(ending) = begun.filter(|_| existing.is_none()) {
+        ending.ended.cancelled().await;
     }
 
-    // After `podman network reload`, the previous catch can own the table for another moment.
-    sleep(RETRY_DELAY).await;
-    try_prepare(client, existing).await
-}
-
-async fn try_prepare(
-    client: CaughtClient,
-    existing: Option<Arc<OpenCatch>>,
-) -> Result<Option<Arc<OpenCatch>>, KernelError> {
     let netns = client.sandbox.netns.clone();
     let prepared = spawn_blocking(move || {
         let open = if existing.is_some() { existing } else { OpenCatch::begin(&client.sandbox)?.map(Arc::new) };

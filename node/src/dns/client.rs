@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 
 use hickory_proto::op::{Message, Query, ResponseCode};
 use hickory_proto::rr::{Name, RecordType};
+use parking_lot::Mutex;
 use pontoon_proto::v1::Resolution;
 use pontoon_rules::diagnosis::why::RESOLVER;
 use resolv_conf::Config;
 
+use super::transport::DNS_PORT;
 use crate::kernel::connection::connected;
 use crate::kernel::container_files::ContainerRoot;
 
@@ -17,10 +19,16 @@ use crate::kernel::container_files::ContainerRoot;
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of addresses from `/etc/hosts`.
 const MAX_ADDRESSES: usize = 16;
-/// Port of a name server.
-const DNS_PORT: u16 = 53;
 /// Maximum length of a response, in bytes.
 const MAX_RESPONSE_BYTES: usize = 4096;
+
+/// Queries that wait for their responses.
+static PENDING: Mutex<Vec<Vec<u8>>> = Mutex::new(Vec::new());
+
+/// Returns whether a message is a query of this module. Such a query must open nothing, and is no drop.
+pub(super) fn is_own(message: &[u8]) -> bool {
+    PENDING.lock().iter().any(|own| own == message)
+}
 
 /// The files of a container's resolver.
 pub(crate) struct ResolverFiles {
@@ -117,6 +125,9 @@ impl ResolverFiles {
             found.server = server.to_string();
             found.addresses =
                 answer.answers.iter().filter_map(|record| Some(record.data.ip_addr()?.to_string())).collect();
+            if !found.addresses.is_empty() {
+                found.answered = query.name().to_lowercase().to_ascii().trim_end_matches('.').to_owned();
+            }
             if matches!(answer.metadata.response_code, ResponseCode::NoError | ResponseCode::NXDomain) {
                 return;
             }
@@ -139,11 +150,14 @@ fn ask(server: IpAddr, query: &Query, timeout: Duration) -> io::Result<Message> 
     message.add_query(query.clone());
 
     let socket = connected((server, DNS_PORT).into(), timeout)?;
-    socket.send(&message.to_vec().map_err(io::Error::other)?)?;
-
+    let bytes = message.to_vec().map_err(io::Error::other)?;
     let mut answer = [0; MAX_RESPONSE_BYTES];
-    let length = socket.recv(&mut answer)?;
-    Message::from_vec(&answer[..length]).map_err(io::Error::other)
+
+    PENDING.lock().push(bytes.clone());
+    let length = socket.send(&bytes).and_then(|_| socket.recv(&mut answer));
+    PENDING.lock().retain(|own| *own != bytes);
+
+    Message::from_vec(&answer[..length?]).map_err(io::Error::other)
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ pub(crate) enum AnswerKind {
     NoData,
     /// Answered by Docker's resolver or its upstream servers.
     PassedOn,
-    /// Refused: the query type or operation is not supported.
+    /// Refused: the query type or operation is not supported, or no egress rule allows the name.
     Refused,
     /// Refused: the query is malformed.
     Malformed,

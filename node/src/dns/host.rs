@@ -24,7 +24,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::answer::{Reaction, RoundRobin, Transport, answer, find, read, refusal};
-use super::serve::{receive, write};
+use super::transport::{receive, write};
 use super::{RECOVERY_TIMEOUT, RETRY_DELAY, wait_for_replica, with_facts};
 use crate::member::Member;
 use crate::periodic::PERIOD;

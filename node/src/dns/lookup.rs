@@ -8,7 +8,10 @@ use hickory_proto::rr::RData;
 use parking_lot::RwLock;
 use pontoon_rules::dataplane::object::Scope;
 use pontoon_rules::features::dns::{Directory, awaits_name, is_known};
+use pontoon_rules::features::outbound::rights::Rights;
 use pontoon_store::model::id::{EndpointId, ServiceId};
+use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::state::State;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -78,6 +81,18 @@ impl Lookups {
 
     pub(super) fn endpoints(&self) -> ClientEndpoints {
         self.endpoints.read().clone()
+    }
+
+    /// Calls `read` with the view, and with the container's endpoints there.
+    pub(super) fn with_endpoints<R>(&self, read: impl FnOnce(&State, &[&Endpoint]) -> R) -> R {
+        let view = self.member.view();
+        let own: Vec<_> = self.endpoints.read().ids.iter().filter_map(|id| view.endpoints.get(id)).collect();
+        read(&view, &own)
+    }
+
+    /// Returns the egress rules of the container; `None` if the container is not restricted.
+    pub(super) fn rights(&self) -> Option<Arc<Rights>> {
+        self.with_endpoints(|view, own| self.member.outbound.rights(view, own))
     }
 
     /// Replaces the endpoints of the container.

@@ -8,6 +8,11 @@
 //! - `host`: sockets of an exposed host
 //! - `client`: resolves a name as a program in a container does
 //! - `forwarder`: forwards queries to Docker's resolver
+//! - `restricted`: outside names of a container under egress rules
+//! - `servers`, `upstream`: the name servers of such a container, and the queries to them
+//! - `seals`: keeps the queries of such a container from Docker's resolver
+//! - `rounds`: lets the start of a container wait for its names
+//! - `transport`: messages on UDP and TCP
 //! - `counts`: counters of queries and responses
 
 mod answer;
@@ -17,36 +22,50 @@ mod counts;
 mod forwarder;
 pub(crate) mod host;
 mod lookup;
+mod restricted;
+mod rounds;
+mod seals;
 mod serve;
+mod servers;
+mod transport;
+mod upstream;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Debug;
 use std::io;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use futures::future::join_all;
+use parking_lot::Mutex;
+use pontoon_rules::features::dns::restricted::enforcing;
 use pontoon_rules::features::dns::{OwnFacts, namespaces};
-use pontoon_store::model::id::{EndpointId, NodeId};
+use pontoon_rules::features::outbound::rights::mode_of;
+use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{self, sleep_until};
 use pontoon_store::tasks::Task;
 use pontoon_store::{Cadence, Store};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, spawn_blocking};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 use tracing::{debug, info, warn};
 
 pub(crate) use answer::TTL;
 pub(crate) use counts::Counts;
 
 use crate::error::{DaemonError, ErrorKind};
-use crate::kernel::{KernelError, Program, Redirection, ResolverAccess};
+use crate::kernel::{KernelError, Program, Redirection, ResolverAccess, Seal};
 use crate::member::Member;
 use crate::periodic::changed;
+use rounds::Rounds;
+use seals::Seals;
 use serve::ServedContainer;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
@@ -72,6 +91,15 @@ const RETURN_TIMEOUT: Duration = Duration::from_secs(5);
 /// containers.
 const PAUSE_THRESHOLD: Duration = Duration::from_secs(2);
 
+/// The facts in Docker's files that the names of a restricted container need. The methods take a container's id, and block.
+pub(crate) trait EngineFiles: Debug + Send + Sync {
+    /// Returns the servers from the option `--dns` of the container, or else of the engine; `None` if unreadable.
+    fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>>;
+
+    /// Returns the container's addresses on the network with this name.
+    fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr>;
+}
+
 /// Data shared between the Docker plugin, the DNS listeners and the metrics.
 #[derive(Debug, Default)]
 pub(crate) struct Resolver {
@@ -82,9 +110,23 @@ pub(crate) struct Resolver {
     /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
     has_new_ports: AtomicBool,
     catches: caught::Catches,
+    /// Rounds of [`run`].
+    rounds: Rounds,
+    /// Reasons why Docker's resolver is open despite enforced egress rules.
+    unsealed: Mutex<BTreeMap<EndpointId, String>>,
+    engine_files: Mutex<Option<Arc<dyn EngineFiles>>>,
 }
 
 impl Resolver {
+    /// Sets the files of the running engine.
+    pub(crate) fn set_engine_files(&self, files: impl EngineFiles + 'static) {
+        *self.engine_files.lock() = Some(Arc::new(files));
+    }
+
+    fn engine_files(&self) -> Option<Arc<dyn EngineFiles>> {
+        self.engine_files.lock().clone()
+    }
+
     /// Makes the next check cover all containers.
     pub(crate) fn engine_has_started(&self) {
         self.has_new_ports.store(true, Ordering::Relaxed);
@@ -124,7 +166,23 @@ impl Resolver {
 /// Waits until the daemon answers the queries of a runtime's container, whose endpoint is in the view. Also succeeds if
 /// the kernel refuses the catch: the container then has only outside names, and the status shows the reason.
 pub(crate) async fn wait_served(names: &Resolver, endpoint: &Endpoint) -> Result<(), DaemonError> {
-    if names.catches.wait_round().await {
+    wait_round(&names.catches.rounds, endpoint).await
+}
+
+/// Waits until the daemon filters the queries of a restricted container of Docker, as far as its namespace exists. Fails
+/// if the rules are enforced, and Docker's resolver stays open.
+pub(crate) async fn wait_restricted(names: &Resolver, member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    if mode_of(&member.view(), &[endpoint]) == PolicyMode::Off {
+        return Ok(());
+    }
+    wait_round(&names.rounds, endpoint).await?;
+
+    let failure = names.unsealed.lock().get(&endpoint.id).cloned();
+    failure.map_or(Ok(()), |message| Err(DaemonError::new(ErrorKind::Kernel, message, seals::CURE)))
+}
+
+async fn wait_round(rounds: &Rounds, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    if rounds.wait().await {
         return Ok(());
     }
 
@@ -141,6 +199,7 @@ pub(crate) fn with_facts<R>(member: &Member, read: impl FnOnce(OwnFacts<'_>, &BT
 /// Gives all names back to Docker at once. Call this after the member has stopped.
 pub(crate) fn give_back() {
     Program::unpin_others(std::iter::empty());
+    Seal::lift_others(std::iter::empty());
 }
 
 /// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
@@ -170,6 +229,7 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         missing: BTreeMap::new(),
         clients: Vec::new(),
         wanted: EndpointsByNamespace::new(),
+        seals: Seals::default(),
         checks: 0,
     };
 
@@ -179,10 +239,17 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
     served.renew();
 }
 
-/// Waits for changes of the state. They are not urgent: the driver itself signals a start or a stop.
-async fn after_changes(mut changes: rt::watch::Receiver<LogIndex>) {
+/// Waits for changes of the state. The driver itself signals a start or a stop, so only a change of the networks with
+/// `enforced` egress rules is urgent.
+async fn after_changes(member: &Member, mut changes: rt::watch::Receiver<LogIndex>, enforced: &BTreeSet<NetworkId>) {
     changed(&mut changes).await;
-    sleep(COALESCE_DELAY).await;
+
+    let urgent = async {
+        while enforcing(&member.view()) == *enforced {
+            changed(&mut changes).await;
+        }
+    };
+    let _ = timeout(COALESCE_DELAY, urgent).await;
 }
 
 /// Waits until the local replica is up to date, at most for `timeout`.
@@ -241,6 +308,7 @@ struct ServedContainers {
     /// The content of `wanted`, sorted by endpoint. This form is much cheaper to derive and to compare.
     clients: Vec<(EndpointId, String)>,
     wanted: EndpointsByNamespace,
+    seals: Seals,
     /// Number of checks so far.
     checks: usize,
 }
@@ -259,12 +327,16 @@ impl ServedContainers {
     /// Follows the view, and the starting containers.
     async fn keep_up(&mut self, task: Task) {
         let member = self.member.clone();
+        let names = self.names.clone();
         let mut applied = member.changes();
         let mut check = spawn_check(Vec::new());
         let mut sweep_due = Some(Instant::now() + Program::HOLD);
         let mut only_retries = false;
 
         loop {
+            let callers = names.rounds.begin();
+            only_retries &= callers.is_empty();
+
             // A round of retries does not follow the state, so a change must still cause the next round.
             if !only_retries {
                 applied.borrow_and_update();
@@ -274,12 +346,22 @@ impl ServedContainers {
             if !only_retries {
                 self.follow();
             }
-            self.serve_missing().await;
+            self.seals.add_missing(&member, &names).await;
+            self.serve_missing(!callers.is_empty()).await;
+            for (netns, container) in &mut self.containers {
+                container.set_sealed(self.seals.has(netns)).await;
+            }
             task.end(self.problem());
+            callers.release();
 
             only_retries = false;
             tokio::select! {
-                () = after_changes(applied.clone()) => {}
+                () = after_changes(&member, applied.clone(), &self.seals.networks) => {}
+                () = names.rounds.requested.notified() => {}
+                () = names.wait_recent(), if self.seals.needs_sweep() => {
+                    self.follow();
+                    self.seals.sweep();
+                }
                 () = member.local_endpoints.placed() => {}
                 () = sleep_until(Cadence::default().after(self.retry_delay())), if !self.missing.is_empty() => {
                     only_retries = true;
@@ -310,6 +392,10 @@ impl ServedContainers {
 
     /// Returns the time until the next attempt to find a resolver.
     fn retry_delay(&self) -> Duration {
+        if self.seals.awaits_namespace {
+            return START_INTERVAL;
+        }
+
         let due = self.missing.values().map(|missing| missing.due.saturating_duration_since(Instant::now())).min();
         due.unwrap_or(CHECK_INTERVAL)
     }
@@ -359,6 +445,8 @@ impl ServedContainers {
     /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
     fn follow(&mut self) {
         let has_changed = self.update_wanted();
+        self.seals.follow(&self.member, &self.clients);
+
         // A check can have ended the service of a namespace that is still wanted.
         if !has_changed && self.wanted.len() == self.containers.len() + self.missing.len() {
             return;
@@ -380,11 +468,11 @@ impl ServedContainers {
         }
     }
 
-    /// Tries to serve the namespaces whose attempt is due.
-    async fn serve_missing(&mut self) {
+    /// Tries to serve the namespaces whose attempt is due, or all of them.
+    async fn serve_missing(&mut self, all: bool) {
         let now = Instant::now();
 
-        let due = self.missing.iter().filter(|(_, missing)| missing.due <= now).map(|(netns, _)| netns.clone());
+        let due = self.missing.iter().filter(|(_, missing)| all || missing.due <= now).map(|(netns, _)| netns.clone());
         let attempts = join_all(due.map(async |netns| (netns.clone(), begin_redirection(netns).await))).await;
 
         for (netns, redirection) in attempts {
@@ -447,14 +535,24 @@ impl ServedContainers {
 
 /// Starts the redirection in a namespace; `None` if the namespace or Docker's resolver does not exist yet.
 async fn begin_redirection(netns: String) -> Result<Option<Redirection>, KernelError> {
+    let begin = |path: &Path| Redirection::begin(path)?.map(Redirection::pinned).transpose();
+    Ok(in_namespace(netns, begin).await?.flatten())
+}
+
+/// Calls `begin` with the path of a namespace, on a thread that may block; `None` if the namespace does not exist yet.
+async fn in_namespace<T: Send + 'static>(
+    netns: String,
+    begin: fn(&Path) -> Result<T, KernelError>,
+) -> Result<Option<T>, KernelError> {
     let path = netns.clone();
     let begun = spawn_blocking(move || {
         let path = Path::new(&path);
         // The engine creates the file before the file refers to a namespace.
-        match Redirection::begin(path) {
+        match begin(path) {
             Err(KernelError::NoNamespace { .. }) => Ok(None),
+            Err(KernelError::Namespace { source, .. }) if source.kind() == io::ErrorKind::NotFound => Ok(None),
             Err(_) if !path.exists() => Ok(None),
-            begun => begun?.map(Redirection::pinned).transpose(),
+            begun => begun.map(Some),
         }
     });
 

@@ -6,30 +6,27 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pontoon_rules::features::dns::{aliases, is_known};
+use pontoon_rules::features::dns::{Directory, aliases, is_known};
+use pontoon_rules::features::outbound::rights::Rights;
 use pontoon_store::model::id::EndpointId;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use pontoon_store::model::policy::PolicyMode;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
-use tokio::task::JoinSet;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
+use tracing::warn;
 
 use super::Resolver;
-use super::answer::{Query, Reaction, Transport, answer, failure, for_addresses, is_of_engine, read};
+use super::answer::{Query, Reaction, Transport, answer, answer_addresses, failure, for_addresses, is_of_engine, read};
 use super::counts::AnswerKind;
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
 use super::lookup::{ClientEndpoints, Lookups};
-use crate::kernel::{Program, Redirection, ResolverAccess, answer_from_docker};
+use super::restricted::{OutsideNames, OutsideQuery};
+use super::transport::{IDLE_TIMEOUT, MAX_CONNECTIONS, MAX_MESSAGE_BYTES, Relays, exchange, receive, write};
+use crate::kernel::{Detour, Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
 use crate::periodic::changed;
 
-/// Maximum length of a message, in bytes (RFC 1035, section 4.2.2). A datagram has the same limit.
-pub(super) const MAX_MESSAGE_BYTES: usize = u16::MAX as usize;
-/// Maximum number of connections per container.
-pub(super) const MAX_CONNECTIONS: usize = 64;
-/// Idle timeout of a TCP connection to a client or to Docker's resolver. RFC 7766, section 6.2.3, leaves the value to
-/// the server.
-pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(15);
 /// Maximum time to wait for the networks and links of a container that has just started. The engine reports them within
 /// 100 ms, but only after its own start.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
@@ -41,18 +38,19 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// DNS service of one container. Dropping the value closes the sockets.
-#[derive(Debug)]
 pub(super) struct ServedContainer {
     dns: Arc<ContainerDns>,
     /// Program that redirects the queries.
     pub(super) program: Program,
+    /// Result of the attempt to add a detour; `None` without a seal.
+    detour: Option<io::Result<Detour>>,
     _tasks: [AbortOnDropHandle<()>; 3],
 }
 
 /// Shared state of the listeners of one container.
-#[derive(Debug)]
 struct ContainerDns {
-    lookups: Lookups,
+    lookups: Arc<Lookups>,
+    outside: OutsideNames,
     udp: UdpSocket,
     forwarder: Forwarder,
     resolver: Arc<ResolverAccess>,
@@ -68,11 +66,16 @@ impl ServedContainer {
     ) -> io::Result<Self> {
         let Redirection { udp, tcp, forwarder, resolver, program } = redirection;
         let tcp = TcpListener::from_std(tcp)?;
+        let lookups = Arc::new(Lookups::new(member, names, endpoints));
+        let resolver = Arc::new(resolver);
+        let inside = resolver.clone();
+
         let dns = Arc::new(ContainerDns {
-            lookups: Lookups::new(member, names, endpoints),
+            outside: OutsideNames::new(lookups.clone(), Arc::new(move |domain, kind| inside.socket(domain, kind))),
+            lookups,
             udp: UdpSocket::from_std(udp)?,
             forwarder: Forwarder::new(UdpSocket::from_std(forwarder)?),
-            resolver: Arc::new(resolver),
+            resolver,
         });
 
         let tasks = [
@@ -80,12 +83,24 @@ impl ServedContainer {
             tokio::spawn(relay_responses(dns.clone())),
             tokio::spawn(serve_tcp(dns.clone(), tcp)),
         ];
-        Ok(Self { dns, program, _tasks: tasks.map(AbortOnDropHandle::new) })
+        Ok(Self { dns, program, detour: None, _tasks: tasks.map(AbortOnDropHandle::new) })
     }
 
     /// Replaces the endpoints of the container.
     pub(super) fn set_endpoints(&self, endpoints: &BTreeSet<EndpointId>) {
         self.dns.lookups.set_endpoints(endpoints);
+    }
+
+    /// Adds or removes the detour that completes a seal. The detour needs the daemon's socket, and ends with it.
+    pub(super) async fn set_sealed(&mut self, is_sealed: bool) {
+        if !is_sealed {
+            self.detour = None;
+        } else if self.detour.is_none() {
+            let resolver = self.dns.resolver.clone();
+            let detour = spawn_blocking(move || resolver.detour()).await.map_err(io::Error::other).flatten();
+            let failed = |error: &io::Error| warn!(%error, "a container with NET_ADMIN could reach Docker's resolver");
+            self.detour = Some(detour.inspect_err(failed));
+        }
     }
 
     /// Returns a weak handle for checking that the container still exists.
@@ -129,6 +144,49 @@ impl ContainerDns {
         Some(answer(&query, transport, records))
     }
 
+    /// Returns the reaction to a query that the view does not answer, for a restricted container. `None`, only in an
+    /// audit: the query must be forwarded.
+    async fn respond_restricted(&self, message: &[u8], transport: Transport, rights: &Rights) -> Option<Reaction> {
+        let query = match read(message) {
+            Ok(query) => query,
+            Err(reaction) => return Some(reaction),
+        };
+
+        let name = query.name().unwrap_or_default();
+        let (of_engine, has_engine_network) = {
+            let details = self.lookups.member.local_endpoints.details();
+            let ids = self.lookups.endpoints().ids;
+            let (view, ended) = self.lookups.member.view_with_ended();
+            let directory = Directory::of_container(&view, &ids, &ended).with_details(&details);
+            (directory.of_engine(name), directory.has_engine_network())
+        };
+
+        // The details lack the reverse names of other networks, and the names of Swarm.
+        let may_be_of_engine = of_engine.is_some() || !name.contains('.') || name.starts_with("tasks.");
+        if rights.mode == PolicyMode::Audit && has_engine_network && may_be_of_engine {
+            return None;
+        }
+
+        if let Some(((network, ids), files)) = of_engine.zip(self.lookups.names.engine_files()) {
+            let addresses = spawn_blocking(move || ids.iter().flat_map(|id| files.addresses(id, &network)).collect());
+            return Some(answer_addresses(&query, transport, addresses.await.unwrap_or_default()));
+        }
+        self.outside.resolve(OutsideQuery { message, query: &query, transport, rights, called: None }).await
+    }
+
+    /// Sends the reaction to a datagram, or else forwards the datagram.
+    fn react(&self, reaction: Option<Reaction>, message: &[u8], from: SocketAddrV4, since: Instant) {
+        match reaction {
+            Some(Reaction::Answer(bytes, kind)) => self.send(&bytes, from, kind, since),
+            Some(Reaction::Nothing) => {}
+            None => match self.forwarder.forward(message, from) {
+                Ok(()) => {}
+                Err(NotForwarded::TooMany(pending)) => self.fail(&pending, AnswerKind::Busy),
+                Err(NotForwarded::Unsent(pending)) => self.fail(&pending, AnswerKind::Failed),
+            },
+        }
+    }
+
     /// Waits until the rows and the details have the container with these endpoints.
     async fn wait_known(&self, endpoints: &BTreeSet<EndpointId>) {
         let mut rows = self.lookups.member.changes();
@@ -151,6 +209,11 @@ impl ContainerDns {
 
     /// Returns whether Docker's resolver has a container for the query's name.
     async fn engine_has(&self, query: &Query) -> bool {
+        // Docker's resolver would forward a name that it lacks.
+        if self.lookups.rights().is_some() {
+            return false;
+        }
+
         let Some(message) = for_addresses(query) else { return false };
         let response = timeout(OWN_NAME_TIMEOUT, self.forward_by_tcp(&mut None, &message)).await;
         matches!(response, Ok(Ok(response)) if is_of_engine(&response))
@@ -195,7 +258,7 @@ impl ContainerDns {
     /// Connects to Docker's resolver in the container's namespace.
     async fn connect(&self) -> io::Result<TcpStream> {
         let resolver = self.resolver.clone();
-        let opened = tokio::task::spawn_blocking(move || resolver.open()).await;
+        let opened = spawn_blocking(move || resolver.open()).await;
         let (socket, address) = opened.map_err(io::Error::other)??;
         TcpSocket::from_std_stream(socket).connect(address.into()).await
     }
@@ -204,6 +267,7 @@ impl ContainerDns {
 /// Receives queries by UDP.
 async fn serve_udp(dns: Arc<ContainerDns>) {
     let mut buffer = vec![0; MAX_MESSAGE_BYTES];
+    let mut relays = Relays::default();
     while dns.forwarder.ready().await.is_err() {
         sleep(RETRY_DELAY).await;
     }
@@ -217,14 +281,17 @@ async fn serve_udp(dns: Arc<ContainerDns>) {
         let message = &buffer[..length];
         dns.lookups.names.counts.received_by_udp();
 
-        match dns.respond(message, Transport::Udp).await {
-            Some(Reaction::Answer(bytes, kind)) => dns.send(&bytes, from, kind, since),
-            Some(Reaction::Nothing) => {}
-            None => match dns.forwarder.forward(message, from) {
-                Ok(()) => {}
-                Err(NotForwarded::TooMany(pending)) => dns.fail(&pending, AnswerKind::Busy),
-                Err(NotForwarded::Unsent(pending)) => dns.fail(&pending, AnswerKind::Failed),
-            },
+        let reaction = dns.respond(message, Transport::Udp).await;
+        if reaction.is_none()
+            && let Some(rights) = dns.lookups.rights()
+        {
+            let own = dns.clone();
+            let message = message.to_vec();
+            relays.spawn(&dns.lookups.names.counts, async move {
+                own.react(own.respond_restricted(&message, Transport::Udp, &rights).await, &message, from, since);
+            });
+        } else {
+            dns.react(reaction, message, from, since);
         }
     }
 }
@@ -277,7 +344,14 @@ async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
         let since = Instant::now();
         dns.lookups.names.counts.received_by_tcp();
 
-        let (bytes, kind) = match dns.respond(&message, Transport::Tcp).await {
+        let mut reaction = dns.respond(&message, Transport::Tcp).await;
+        if reaction.is_none()
+            && let Some(rights) = dns.lookups.rights()
+        {
+            reaction = dns.respond_restricted(&message, Transport::Tcp, &rights).await;
+        }
+
+        let (bytes, kind) = match reaction {
             Some(Reaction::Answer(bytes, kind)) => (bytes, kind),
             Some(Reaction::Nothing) => return,
             None => match dns.forward_by_tcp(&mut docker, &message).await {
@@ -294,27 +368,4 @@ async fn serve_connection(dns: Arc<ContainerDns>, mut stream: TcpStream) {
             return;
         }
     }
-}
-
-/// Sends a query on a connection and returns the response.
-pub(super) async fn exchange(stream: &mut TcpStream, message: &[u8]) -> io::Result<Vec<u8>> {
-    write(stream, message).await?;
-    receive(stream).await
-}
-
-/// Reads a message with a length prefix (RFC 1035, section 4.2.2).
-pub(super) async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    timeout(IDLE_TIMEOUT, async {
-        let mut message = vec![0; stream.read_u16().await?.into()];
-        stream.read_exact(&mut message).await?;
-        Ok(message)
-    })
-    .await?
-}
-
-/// Writes a message with a length prefix.
-pub(super) async fn write(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    let bytes = [&length.to_be_bytes()[..], message].concat();
-    timeout(IDLE_TIMEOUT, stream.write_all(&bytes)).await?
 }

@@ -71,6 +71,11 @@ pub(super) struct Joining<'a> {
 impl Joining<'_> {
     /// Writes the container into the table. After a failure, the next scan of the engine does so.
     pub(super) async fn identify(&self) {
+        // At a boot, the sync loop has no connection yet.
+        if let Some(process) = self.caller {
+            self.daemon.names.set_engine_files(stored::StoredEngine { facts: self.daemon.engine.clone(), process });
+        }
+
         let recorded = match timeout(SEARCH_TIMEOUT, self.find()).await {
             Ok(Ok(Some(container))) => self.write(container).await,
             Ok(Ok(None)) => Err("the engine has no usable name".to_owned()),

@@ -127,6 +127,7 @@ async fn session(sync: &EngineSync, left: &mut Option<Unattended>) -> Result<Inf
     sync.member.local_endpoints.forget_starting();
     let process = engine.process().await.unwrap_or_default();
     kernel::set_engine_process(process);
+    sync.resolver.set_engine_files(super::stored::StoredEngine { facts: sync.facts.clone(), process });
     let shares_process_ids = kernel::is_host_process(process);
 
     let watcher = EngineWatcher::new(sync, &engine).await?;

@@ -14,11 +14,14 @@ use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, SockaddrIn, bind, sendmsg, socket,
 };
+use socket2::{Domain, Socket, Type};
 
 pub use program::Program;
+pub(crate) use program::Seal;
 
 use super::error::KernelError;
 use super::netns::{self, run_in};
+use super::nft::dns_catch::Detour;
 use super::ports::{LOCAL_ADDRESS_COLUMN, STATE_COLUMN};
 
 /// Address of Docker's resolver in a container's namespace.
@@ -109,6 +112,16 @@ impl ResolverAccess {
             Ok(TcpStream::from(fd))
         });
         Ok((opened??, SocketAddrV4::new(DOCKER_RESOLVER, self.ports.tcp)))
+    }
+
+    /// Leads each datagram for Docker's resolver to the daemon's socket, until the result is dropped.
+    pub(crate) fn detour(&self) -> io::Result<Detour> {
+        netns::socket_in(&self.namespace, || Detour::create(DOCKER_RESOLVER, LISTENER_ADDRESS))
+    }
+
+    /// Opens a non-blocking socket in the namespace.
+    pub(crate) fn socket(&self, domain: Domain, kind: Type) -> io::Result<Socket> {
+        netns::socket_in(&self.namespace, || Socket::new(domain, kind.nonblocking(), None))
     }
 }
 

@@ -110,6 +110,13 @@ impl Details {
         let first = EngineName { network: network.to_owned(), name: name.to_owned(), container_id: String::new() };
         self.engine_names.range(first..).next().is_some_and(|found| found.network == network && found.name == name)
     }
+
+    /// Returns the ids of the containers behind [`Self::has_engine_name`].
+    pub(crate) fn with_engine_name(&self, network: &str, name: &str) -> Vec<String> {
+        let first = EngineName { network: network.to_owned(), name: name.to_owned(), container_id: String::new() };
+        let found = self.engine_names.range(first..).take_while(|found| found.network == network && found.name == name);
+        found.map(|found| found.container_id.clone()).collect()
+    }
 }
 
 impl ContainerDetails {

@@ -1,9 +1,9 @@
 //! Names of containers on the networks of a client, and the addresses behind the names.
 
 mod caught;
-#[doc(hidden)]
-pub mod fallback;
 mod rank;
+#[doc(hidden)]
+pub mod restricted;
 #[cfg(test)]
 mod tests;
 
@@ -22,7 +22,7 @@ use pontoon_model::state::State;
 use pontoon_proto::v1::BackendState;
 
 #[doc(hidden)]
-pub use self::caught::{CaughtClient, SEARCH_DOMAIN, caught_clients, gets_names, without_search_domain};
+pub use self::caught::{CaughtClient, caught_clients, gets_names, without_search_domain};
 pub(crate) use self::rank::Rank;
 #[doc(hidden)]
 pub use crate::compat::{fence::Fences, local_names::LocalNames};
@@ -133,7 +133,7 @@ enum Source<'a> {
     /// The name belongs to a service. `is_tasks`: the name is `tasks.NAME`.
     Service { service: &'a VirtualService, is_tasks: bool },
     /// Only the engine has the network, with these address families.
-    Engine { details: &'a Details, families: &'a [Family] },
+    Engine { details: &'a Details, network: &'a str, families: &'a [Family] },
 }
 
 /// A network of the client.
@@ -273,7 +273,7 @@ impl<'a> Directory<'a> {
     /// Returns a network of the client. `None`: the network has no names, or the client has left the network.
     fn scope_of(&self, endpoint: &'a EndpointDetails, details: &'a Details) -> Option<Scope<'a>> {
         let source = if endpoint.has_engine_names {
-            Source::Engine { details, families: &endpoint.families }
+            Source::Engine { details, network: &endpoint.network, families: &endpoint.families }
         } else {
             Source::Cluster(self.client_endpoints().find(|own| endpoint.is_of(own))?.network)
         };
@@ -328,6 +328,24 @@ impl<'a> Directory<'a> {
             Some(Found { source: Source::Cluster(_), endpoints }) => endpoints.is_empty(),
             _ => false,
         }
+    }
+
+    /// Returns the containers for which Docker's resolver would answer: the name of their network, and their ids.
+    #[doc(hidden)]
+    pub fn of_engine(&self, name: &str) -> Option<(String, Vec<String>)> {
+        let Source::Engine { details, network, .. } = self.search(name)?.source else { return None };
+        let links = self.scopes.iter().find(|scope| scope.name == network)?.links;
+
+        let short = name.strip_suffix(&format!(".{}", network.to_ascii_lowercase()));
+        let ids = |name: &str| details.with_engine_name(network, links.get(name).map_or(name, String::as_str));
+        let found = [name].into_iter().chain(short).map(ids).find(|ids| !ids.is_empty())?;
+        Some((network.to_owned(), found))
+    }
+
+    /// Returns whether the client is on a network whose names only Docker's resolver has.
+    #[doc(hidden)]
+    pub fn has_engine_network(&self) -> bool {
+        self.scopes.iter().any(|scope| matches!(scope.source, Source::Engine { .. }))
     }
 
     /// Like Docker, tries the whole name first, and then each `NAME.NETWORK` with the longest name first.

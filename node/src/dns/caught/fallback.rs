@@ -1,27 +1,19 @@
-//! Finds the host's name server for a container of podman that lacks a real one.
+//! Stands in for aardvark-dns, the name server of podman's bridges.
 
-use std::fs::{self, File};
-use std::io::Read;
+use std::fs;
 use std::net::IpAddr;
 use std::sync::Arc;
 
 use hickory_proto::op::ResponseCode;
+use pontoon_proto::PODMAN_DOMAIN;
 use pontoon_rules::containers::runtime::ContainerRecord;
-use pontoon_rules::features::dns::SEARCH_DOMAIN;
-use pontoon_rules::features::dns::fallback::{NameServers, may_be_fallback};
+use pontoon_rules::engine::podman::names::{AARDVARK_FOLDER, BridgeFile, NameServers, may_be_fallback};
 use pontoon_store::model::owner::Runtime;
-use resolv_conf::Config;
 use tokio::task::spawn_blocking;
 
 use crate::dns::answer::read;
 use crate::dns::lookup::Lookups;
-
-/// File with the host's name servers.
-const HOST_FILE: &str = "/etc/resolv.conf";
-/// Folder in which netavark describes each bridge to aardvark-dns.
-const AARDVARK_FOLDER: &str = "/run/containers/networks/aardvark-dns";
-/// Maximum number of bytes that count in a resolv.conf. A container can write to its file.
-const MAX_FILE_BYTES: u64 = 1 << 16;
+use crate::dns::servers::{HOST_FILE, servers_in};
 
 /// A container of podman with a way out. Any other container gets no name server of the host.
 struct PodmanClient {
@@ -77,27 +69,27 @@ pub(super) async fn after_denial(lookups: &Lookups, called: IpAddr, query: &[u8]
     if response.get(3)? & 0x0f != ResponseCode::NXDomain.low() {
         return None;
     }
-    read(query).ok()?.name().filter(|name| name.contains('.') && !name.ends_with(SEARCH_DOMAIN))?;
+    read(query).ok()?.name().filter(|name| name.contains('.') && !name.ends_with(PODMAN_DOMAIN))?;
 
     let client = PodmanClient::of(lookups)?;
-    spawn_blocking(move || is_of_internal_bridge(called).then(|| client.outside_server())?).await.ok()?
+    let is_internal = move || bridges().any(|bridge| bridge.is_internal_with(called));
+    spawn_blocking(move || is_internal().then(|| client.outside_server())?).await.ok()?
 }
 
-/// The file of an internal bridge has the suffix `%int`, and begins with the addresses of the bridge's name server.
-fn is_of_internal_bridge(server: IpAddr) -> bool {
-    let files = fs::read_dir(AARDVARK_FOLDER).into_iter().flatten().flatten();
-    let mut internal = files.filter(|file| file.file_name().as_encoded_bytes().ends_with(b"%int"));
+/// Returns the addresses of a name on the bridges of a container of podman; `None` if no bridge has the name.
+pub(super) async fn on_bridges(lookups: &Lookups, name: &str) -> Option<Vec<IpAddr>> {
+    let client = lookups.with_endpoints(|_, own| {
+        own.iter().find(|own| own.runtime == Some(Runtime::Podman)).and_then(|own| own.container_id.clone())
+    })?;
 
-    internal.any(|file| {
-        let text = fs::read_to_string(file.path()).unwrap_or_default();
-        text.split_whitespace().next().unwrap_or_default().split(',').any(|own| own.parse() == Ok(server))
+    let name = name.to_owned();
+    let search = move || bridges().map(|bridge| bridge.addresses(&client, &name)).find(|found| !found.is_empty());
+    spawn_blocking(search).await.ok()?
+}
+
+/// Reads the files of podman's bridges. Blocks.
+fn bridges() -> impl Iterator<Item = BridgeFile> {
+    fs::read_dir(AARDVARK_FOLDER).into_iter().flatten().flatten().filter_map(|file| {
+        Some(BridgeFile { name: file.file_name().into_string().ok()?, text: fs::read_to_string(file.path()).ok()? })
     })
-}
-
-fn servers_in(path: &str) -> Option<Vec<IpAddr>> {
-    let mut bytes = Vec::new();
-    File::open(path).ok()?.take(MAX_FILE_BYTES).read_to_end(&mut bytes).ok()?;
-
-    let (config, _) = Config::parse_with_errors(&bytes);
-    Some(config.nameservers.iter().map(Into::into).collect())
 }

@@ -1,41 +1,43 @@
 //! Listeners for the caught queries of one container. Each message without an answer in the view goes unchanged to the
-//! server that the client has called, from a socket in the container.
+//! server that the client has called, from a socket in the container. Egress rules take precedence.
 
-use std::collections::VecDeque;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
+use pontoon_rules::features::dns::without_search_domain;
 use pontoon_store::model::object::Sandbox;
+use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::port::Protocol;
-use socket2::{Domain, Socket, Type};
-use tokio::io::{AsyncWriteExt, Interest, copy};
+use socket2::{Socket, Type};
+use tokio::io::{AsyncWriteExt, copy};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::runtime::Handle;
-use tokio::sync::Semaphore;
+use tokio::sync::SemaphorePermit;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
-use tokio_util::task::AbortOnDropHandle;
+use tokio_util::sync::CancellationToken;
 
-use super::fallback::{after_denial, host_server};
-use crate::dns::answer::{Query, Reaction, Transport, answer, failure, read, read_caught, refusal};
+use super::fallback::{after_denial, host_server, on_bridges};
+use crate::dns::answer::{
+    Query, Reaction, Transport, answer, answer_addresses, read, read_caught, refusal, server_failure,
+};
 use crate::dns::counts::AnswerKind;
 use crate::dns::forwarder::QUERY_TIMEOUT;
 use crate::dns::lookup::Lookups;
-use crate::dns::serve::{IDLE_TIMEOUT, MAX_CONNECTIONS, MAX_MESSAGE_BYTES, exchange, receive, write};
+use crate::dns::restricted::{OutsideNames, OutsideQuery};
+use crate::dns::transport::{
+    IDLE_TIMEOUT, MAX_CONNECTIONS, MAX_MESSAGE_BYTES, Relays, UPSTREAM_SOCKETS, exchange, host_socket, receive,
+    receive_datagram, send_datagram, write,
+};
 use crate::dns::{RETRY_DELAY, redirect_error};
 use crate::kernel::{Catch, CatchListener, CatchSockets, KernelError};
+use crate::periodic::changed;
 
-/// Maximum number of forwarded datagrams of a listener that wait for a response. A further query replaces the oldest
-/// one, so that a silent server does not block the other servers.
-const MAX_PENDING: usize = 512;
 /// Maximum time to connect to a name server. TCP sends its third SYN after 3 s.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// Permits for the sockets of forwarded datagrams in all containers: a quarter of the unit's limit of open files.
-static UPSTREAM_SOCKETS: Semaphore = Semaphore::const_new(16_384);
 
 /// A catch with its sockets.
 pub(super) struct OpenCatch {
@@ -43,6 +45,14 @@ pub(super) struct OpenCatch {
     catch: Option<Catch>,
     families: Vec<FamilySockets>,
     runtime: Handle,
+    /// Cancelled when the namespace is free for another catch.
+    pub(super) ended: CancellationToken,
+}
+
+/// A forwarded datagram that waits for its response.
+struct SentDatagram {
+    socket: UdpSocket,
+    _permit: SemaphorePermit<'static>,
 }
 
 /// The sockets of one address family.
@@ -61,7 +71,7 @@ impl OpenCatch {
 
         let families: io::Result<Vec<_>> = sockets.into_iter().map(register).collect();
         let families = families.map_err(|error| redirect_error(&sandbox.netns, error))?;
-        Ok(Some(Self { catch: Some(catch), families, runtime: Handle::current() }))
+        Ok(Some(Self { catch: Some(catch), families, runtime: Handle::current(), ended: CancellationToken::new() }))
     }
 
     pub(super) fn catch(&self) -> &Catch {
@@ -72,16 +82,20 @@ impl OpenCatch {
 impl Drop for OpenCatch {
     fn drop(&mut self) {
         // The end of a catch blocks. A runtime that shuts down drops the closure at once, with the same effect.
-        let catch = self.catch.take();
-        self.runtime.spawn_blocking(move || drop(catch));
+        let in_order = (self.catch.take(), self.ended.clone().drop_guard());
+        self.runtime.spawn_blocking(move || drop(in_order));
     }
 }
 
 /// Serves the sockets of a catch, until the result is dropped.
 pub(super) fn spawn(open: &Arc<OpenCatch>, lookups: &Arc<Lookups>) -> JoinSet<()> {
+    let inside = open.clone();
+    let open_inside = Arc::new(move |domain, kind| inside.catch().socket(domain, kind));
+    let outside = Arc::new(OutsideNames::new(lookups.clone(), open_inside));
+
     let mut tasks = JoinSet::new();
     for family in 0..open.families.len() {
-        let server = CaughtDns { open: open.clone(), lookups: lookups.clone(), family };
+        let server = CaughtDns { open: open.clone(), lookups: lookups.clone(), outside: outside.clone(), family };
         tasks.spawn(server.clone().serve_udp());
         tasks.spawn(server.serve_tcp());
     }
@@ -93,6 +107,7 @@ pub(super) fn spawn(open: &Arc<OpenCatch>, lookups: &Arc<Lookups>) -> JoinSet<()
 struct CaughtDns {
     open: Arc<OpenCatch>,
     lookups: Arc<Lookups>,
+    outside: Arc<OutsideNames>,
     /// Position in [`OpenCatch::families`].
     family: usize,
 }
@@ -117,6 +132,49 @@ impl CaughtDns {
         let lookup = lookups.look_up(&query, &endpoints);
         let records = lookups.usable_records(lookup, &mut query, &endpoints).await?;
         Some(answer(&query, transport, records))
+    }
+
+    /// Returns the reaction to a message that the view does not answer, for a restricted container. `None`, unless the
+    /// rules are enforced: the message must be forwarded.
+    async fn respond_restricted(
+        &self,
+        message: &[u8],
+        transport: Transport,
+        called: Option<IpAddr>,
+    ) -> Option<Reaction> {
+        let rights = self.lookups.rights()?;
+        let is_enforced = rights.mode == PolicyMode::Enforce;
+        let query = match read(message) {
+            Ok(query) if is_enforced || query.message.metadata.recursion_desired => query,
+            Err(reaction) if is_enforced => return Some(reaction),
+            _ => return None,
+        };
+
+        // Podman's search domain exists on no outside server, and a query for it is no drop.
+        let searched = query.name().and_then(without_search_domain);
+        if let Some(name) = searched.or(query.name().filter(|name| !name.contains('.')))
+            && let Some(addresses) = on_bridges(&self.lookups, name).await
+        {
+            return Some(answer_addresses(&query, transport, addresses));
+        }
+        if searched.is_some() {
+            return Some(refusal(&query, ResponseCode::NXDomain));
+        }
+
+        self.outside.resolve(OutsideQuery { message, query: &query, transport, rights: &rights, called }).await
+    }
+
+    /// Returns the server that a client has called; `None` for a fallback.
+    async fn called(&self, protocol: Protocol, client: SocketAddr) -> Option<IpAddr> {
+        let called = self.about_flow(protocol, client, Catch::server_of).await.ok()?;
+        host_server(&self.lookups, called).await.is_none().then_some(called)
+    }
+
+    async fn wait_enforced(&self) {
+        let mut changes = self.lookups.member.changes();
+        while self.lookups.rights().is_none_or(|rights| rights.mode != PolicyMode::Enforce) {
+            changed(&mut changes).await;
+        }
     }
 
     /// Asks the catch about the flow of a client, on a thread that may block.
@@ -155,7 +213,7 @@ impl CaughtDns {
 
     async fn serve_udp(self) {
         let mut buffer = vec![0; MAX_MESSAGE_BYTES];
-        let mut pending = VecDeque::<AbortOnDropHandle<()>>::new();
+        let mut relays = Relays::default();
 
         loop {
             let Ok((length, client)) = self.sockets().udp.recv_from(&mut buffer).await else {
@@ -163,37 +221,44 @@ impl CaughtDns {
                 continue;
             };
             self.lookups.names.counts.received_by_udp();
-            let Some(relay) = self.serve_datagram(&buffer[..length], client).await else { continue };
-
-            pending.retain(|earlier| !earlier.is_finished());
-            if pending.len() >= MAX_PENDING {
-                pending.pop_front();
-                self.count(AnswerKind::Busy, Instant::now());
-            }
-            pending.push_back(relay);
+            self.serve_datagram(&buffer[..length], client, &mut relays).await;
         }
     }
 
-    /// Answers or forwards a datagram. Returns the task that waits for the response to a forwarded datagram.
-    async fn serve_datagram(&self, message: &[u8], client: SocketAddr) -> Option<AbortOnDropHandle<()>> {
+    /// Answers a datagram from the view, or starts the task that asks a name server.
+    async fn serve_datagram(&self, message: &[u8], client: SocketAddr, relays: &mut Relays) {
         let since = Instant::now();
-        let reaction = if let Some(query) = read_caught(message)
+        if let Some(query) = read_caught(message)
             && let Some(reaction) = self.respond(query, Transport::Udp).await
         {
-            reaction
-        } else if let Ok(permit) = UPSTREAM_SOCKETS.try_acquire() {
-            match self.forward_datagram(message, client).await {
-                Ok(socket) => {
-                    let relay = self.clone().relay(socket, message.to_vec(), client, since);
-                    return Some(AbortOnDropHandle::new(tokio::spawn(async move {
-                        relay.await;
-                        drop(permit);
-                    })));
+            return self.send(reaction, client, since).await;
+        }
+
+        let own = self.clone();
+        let message = message.to_vec();
+        if self.lookups.rights().is_some() {
+            // Outside the task, so that a flood of one container occupies only one thread.
+            let called = self.called(Protocol::Udp, client).await;
+            relays.spawn(&self.lookups.names.counts, async move {
+                if let Some(reaction) = own.respond_restricted(&message, Transport::Udp, called).await {
+                    own.send(reaction, client, since).await;
+                } else if let Some(sent) = own.pass_on(&message, client, since).await {
+                    own.relay(sent, message, client, since).await;
                 }
+            });
+        } else if let Some(sent) = self.pass_on(&message, client, since).await {
+            relays.spawn(&self.lookups.names.counts, own.relay(sent, message, client, since));
+        }
+    }
+
+    /// Forwards a datagram, or else tells the client of the failure.
+    async fn pass_on(&self, message: &[u8], client: SocketAddr, since: Instant) -> Option<SentDatagram> {
+        let reaction = match UPSTREAM_SOCKETS.try_acquire() {
+            Ok(permit) => match self.forward_datagram(message, client).await {
+                Ok(socket) => return Some(SentDatagram { socket, _permit: permit }),
                 Err(_) => self.unsent(message, Protocol::Udp, client).await,
-            }
-        } else {
-            server_failure(message, AnswerKind::Busy)
+            },
+            Err(_) => server_failure(message, AnswerKind::Busy),
         };
 
         self.send(reaction, client, since).await;
@@ -207,14 +272,14 @@ impl CaughtDns {
     }
 
     /// Returns the server's response to the client. A silent server stays silent.
-    async fn relay(self, socket: UdpSocket, query: Vec<u8>, client: SocketAddr, since: Instant) {
+    async fn relay(self, sent: SentDatagram, query: Vec<u8>, client: SocketAddr, since: Instant) {
         let response = async {
-            let called = socket.peer_addr()?;
-            let mut bytes = receive_datagram(socket).await?;
+            let called = sent.socket.peer_addr()?;
+            let mut bytes = receive_datagram(&sent.socket).await?;
 
             if let Some(outside) = after_denial(&self.lookups, called.ip(), &query, &bytes).await {
                 let server = SocketAddr::new(outside, called.port());
-                bytes = receive_datagram(send_datagram(host_socket(server, Type::DGRAM)?, server, &query)?).await?;
+                bytes = receive_datagram(&send_datagram(host_socket(server, Type::DGRAM)?, server, &query)?).await?;
             }
             io::Result::Ok(Reaction::Answer(bytes, AnswerKind::PassedOn))
         };
@@ -260,15 +325,30 @@ impl CaughtDns {
             let since = Instant::now();
             self.lookups.names.counts.received_by_tcp();
 
-            let Some(query) = read_caught(&message) else {
-                let mut server = self.connect(client).await?;
-                write(&mut server, &message).await?;
-                self.count(AnswerKind::PassedOn, since);
-                return splice(stream, server).await;
+            let query = read_caught(&message);
+            let is_of_stub = query.is_some();
+            let mut reaction = match query {
+                Some(query) => self.respond(query, Transport::Tcp).await,
+                None => None,
             };
+            if reaction.is_none() && self.lookups.rights().is_some() {
+                let called = self.called(Protocol::Tcp, client).await;
+                reaction = self.respond_restricted(&message, Transport::Tcp, called).await;
+            }
 
-            let reaction = match self.respond(query, Transport::Tcp).await {
+            let reaction = match reaction {
                 Some(reaction) => reaction,
+                None if !is_of_stub => {
+                    let mut server = self.connect(client).await?;
+                    write(&mut server, &message).await?;
+                    self.count(AnswerKind::PassedOn, since);
+
+                    // The socket can be one of the host, which the filter does not see.
+                    return tokio::select! {
+                        ended = splice(stream, server) => ended,
+                        () = self.wait_enforced() => Ok(()),
+                    };
+                }
                 None => match self.forward_by_tcp(&mut kept, &message, client).await {
                     Ok(bytes) => Reaction::Answer(bytes, AnswerKind::PassedOn),
                     Err(_) => self.unsent(&message, Protocol::Tcp, client).await,
@@ -314,30 +394,6 @@ impl CaughtDns {
         let (socket, server) = self.upstream(Protocol::Tcp, client).await?;
         timeout(CONNECT_TIMEOUT, TcpSocket::from_std_stream(socket.into()).connect(server)).await?
     }
-}
-
-fn host_socket(server: SocketAddr, kind: Type) -> io::Result<Socket> {
-    Socket::new(Domain::for_address(server), kind.nonblocking(), None)
-}
-
-fn send_datagram(socket: Socket, server: SocketAddr, message: &[u8]) -> io::Result<UdpSocket> {
-    socket.connect(&server.into())?;
-    socket.send(message)?;
-    UdpSocket::from_std(socket.into())
-}
-
-async fn receive_datagram(socket: UdpSocket) -> io::Result<Vec<u8>> {
-    // A waiting query needs no buffer.
-    socket.ready(Interest::READABLE | Interest::ERROR).await?;
-    let mut bytes = vec![0; MAX_MESSAGE_BYTES];
-
-    let length = socket.recv(&mut bytes).await?;
-    bytes.truncate(length);
-    Ok(bytes)
-}
-
-fn server_failure(message: &[u8], kind: AnswerKind) -> Reaction {
-    failure(message).map_or(Reaction::Nothing, |bytes| Reaction::Answer(bytes, kind))
 }
 
 /// Copies both directions until the server closes. After the client's end, the server has [`IDLE_TIMEOUT`] for that.

@@ -110,7 +110,7 @@ impl Catch {
 
     /// Returns whether the container has neither a default route, nor a route to the server that a client has called.
     pub(crate) fn is_isolated(&self, listener: CatchListener, client: SocketAddr) -> io::Result<bool> {
-        let server = self.table.lock().server_of(listener, client)?;
+        let server = self.server_of(listener, client)?;
         let mut netlink = netns::socket_in(&self.namespace, Netlink::open)?;
         netlink.limit(MAX_ROUTES);
 
@@ -119,14 +119,24 @@ impl Catch {
         Ok(!has_route && !server.is_loopback())
     }
 
-    /// Returns an unconnected socket whose packets pass the catch, and the server that a client has called.
+    /// Returns the server that a client has called.
+    pub(crate) fn server_of(&self, listener: CatchListener, client: SocketAddr) -> io::Result<IpAddr> {
+        self.table.lock().server_of(listener, client)
+    }
+
+    /// Opens a non-blocking socket whose packets pass the catch.
+    pub(crate) fn socket(&self, domain: Domain, kind: Type) -> io::Result<Socket> {
+        let socket = netns::socket_in(&self.namespace, || Socket::new(domain, kind.nonblocking(), None))?;
+        socket.set_mark(FORWARDED_MARK)?;
+        Ok(socket)
+    }
+
+    /// Returns an unconnected [`Self::socket`] for a client, and the server that the client has called.
     pub(crate) fn upstream(&self, listener: CatchListener, client: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
-        let server = SocketAddr::new(self.table.lock().server_of(listener, client)?, DNS_PORT);
+        let server = SocketAddr::new(self.server_of(listener, client)?, DNS_PORT);
         let kind = if listener.protocol == Protocol::Udp { Type::DGRAM } else { Type::STREAM };
 
-        let open = || Socket::new(Domain::for_address(server), kind.nonblocking(), None);
-        let socket = netns::socket_in(&self.namespace, open)?;
-        socket.set_mark(FORWARDED_MARK)?;
+        let socket = self.socket(Domain::for_address(server), kind)?;
 
         // A server may admit only the address that the client has chosen.
         if !client.ip().is_loopback() {

@@ -21,8 +21,10 @@ use nix::time::{ClockId, clock_gettime};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
-use super::Ports;
+use super::{Ports, failed};
 use crate::kernel::bpf::{self, BPF_ANY};
+use crate::kernel::error::KernelError;
+use crate::kernel::netns;
 
 /// BPF program, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
 static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../../bpf/steer.o");
@@ -36,6 +38,8 @@ const DEADLINE_KEY: u32 = 0;
 
 /// Mount point of the file system with the pins.
 const PINS: &str = "/run/pontoon-bpf";
+/// Start of the name of a [`Seal`]'s pin.
+const SEAL_PREFIX: &str = "seal-";
 
 /// True if [`PINS`] is mounted.
 static HAS_PINS: LazyLock<bool> = LazyLock::new(|| {
@@ -80,10 +84,7 @@ impl Program {
         sockets.set(TCP, tcp, BPF_ANY)?;
         set_deadline(&mut loaded)?;
 
-        let lookup: &mut SkLookup = loaded.program_mut("steer").expect("the program has this function").try_into()?;
-        lookup.load()?;
-        let link = lookup.attach(namespace)?;
-        let link = lookup.take_link(link)?.into();
+        let link = attach(&mut loaded, "steer", namespace)?;
         Ok(Self { loaded, link, pin: None })
     }
 
@@ -92,11 +93,9 @@ impl Program {
         if !*HAS_PINS {
             return Ok(self);
         }
-        if let Some((sink, _)) = &*SINK_SOCKET {
-            SockMap::try_from(map(&mut self.loaded, "SOCKETS"))?.set(SINK, sink, BPF_ANY)?;
-        }
+        add_sink(&mut self.loaded)?;
 
-        let pin = pin_of(netns);
+        let pin = pin_of(netns, false);
         // There is no previous program at the first start of a container.
         let _ = fs::remove_file(&pin);
         let link = self.link.pin(&pin)?.into();
@@ -118,14 +117,79 @@ impl Program {
 
     /// Detaches the programs of earlier daemons, in all namespaces except those at `kept`.
     pub(crate) fn unpin_others<'a>(kept: impl Iterator<Item = &'a Path>) {
-        let kept: BTreeSet<PathBuf> = kept.map(pin_of).collect();
+        unpin_others(kept, false);
+    }
+}
 
-        // Without the folder, there is no pin. The kernel's own files in the folder have a dot in their names.
-        let pins = fs::read_dir(PINS).into_iter().flatten().flatten().map(|entry| entry.path());
-        for pin in pins.filter(|pin| pin.extension().is_none() && !kept.contains(pin)) {
+/// Program that keeps all queries of a namespace from Docker's resolver. Only [`Seal::lift`] and the end of the namespace
+/// end a seal.
+#[derive(Debug)]
+pub(crate) struct Seal {
+    loaded: Ebpf,
+    pin: PathBuf,
+}
+
+impl Seal {
+    /// Seals the namespace at `netns`, in place of the seal of a previous daemon.
+    pub(crate) fn begin(netns: &Path) -> Result<Self, KernelError> {
+        Self::pinned(&netns::open(netns)?, pin_of(netns, true)).map_err(failed("close Docker's resolver in", netns))
+    }
+
+    fn pinned(namespace: &File, pin: PathBuf) -> Result<Self, Box<dyn std::error::Error + Send + Sync>> {
+        if !*HAS_PINS {
+            return Err(format!("cannot mount {PINS}").into());
+        }
+
+        let mut loaded = bpf::load(PROGRAM)?;
+        write_deadline(&mut loaded, u64::MAX)?;
+        add_sink(&mut loaded)?;
+
+        // The rename leaves no moment without a pin. A killed daemon can have left the new pin behind.
+        let new_pin = format!("{}-new", pin.display());
+        let _ = fs::remove_file(&new_pin);
+        attach(&mut loaded, "seal", namespace)?.pin(&new_pin)?;
+        fs::rename(new_pin, &pin)?;
+        Ok(Self { loaded, pin })
+    }
+
+    /// Opens Docker's resolver again.
+    pub(crate) fn lift(mut self) {
+        // Either step is enough, but the kernel detaches an unpinned program only some milliseconds later.
+        let _ = write_deadline(&mut self.loaded, 0);
+        let _ = fs::remove_file(self.pin);
+    }
+
+    /// Lifts the seals of earlier daemons, in all namespaces except those at `kept`.
+    pub(crate) fn lift_others<'a>(kept: impl Iterator<Item = &'a Path>) {
+        unpin_others(kept, true);
+    }
+}
+
+/// Removes either the pins of seals or the other pins, except for the namespaces at `kept`.
+fn unpin_others<'a>(kept: impl Iterator<Item = &'a Path>, of_seals: bool) {
+    let kept: BTreeSet<PathBuf> = kept.map(|netns| pin_of(netns, of_seals)).collect();
+
+    // Without the folder, there is no pin. The kernel's own files in the folder have a dot in their names.
+    for entry in fs::read_dir(PINS).into_iter().flatten().flatten() {
+        let pin = entry.path();
+        let is_seal = entry.file_name().to_string_lossy().starts_with(SEAL_PREFIX);
+        if is_seal == of_seals && pin.extension().is_none() && !kept.contains(&pin) {
             let _ = fs::remove_file(pin);
         }
     }
+}
+
+fn attach(loaded: &mut Ebpf, function: &str, namespace: &File) -> Result<FdLink, EbpfError> {
+    let lookup: &mut SkLookup = loaded.program_mut(function).expect("the program has this function").try_into()?;
+    lookup.load()?;
+
+    let link = lookup.attach(namespace)?;
+    Ok(lookup.take_link(link)?.into())
+}
+
+fn add_sink(loaded: &mut Ebpf) -> Result<(), MapError> {
+    let Some((sink, _)) = &*SINK_SOCKET else { return Ok(()) };
+    SockMap::try_from(map(loaded, "SOCKETS"))?.set(SINK, sink, BPF_ANY)
 }
 
 fn map<'a>(loaded: &'a mut Ebpf, name: &str) -> &'a mut Map {
@@ -134,13 +198,17 @@ fn map<'a>(loaded: &'a mut Ebpf, name: &str) -> &'a mut Map {
 
 fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
     let now = Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has this clock"));
-    let deadline = u64::try_from((now + Program::HOLD).as_nanos()).unwrap_or(u64::MAX);
+    write_deadline(loaded, u64::try_from((now + Program::HOLD).as_nanos()).unwrap_or(u64::MAX))
+}
+
+fn write_deadline(loaded: &mut Ebpf, deadline: u64) -> Result<(), MapError> {
     Array::try_from(map(loaded, "DEADLINE"))?.set(DEADLINE_KEY, deadline, BPF_ANY)
 }
 
 /// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.
-fn pin_of(netns: &Path) -> PathBuf {
-    Path::new(PINS).join(hex::encode(&Sha256::digest(netns.as_os_str().as_encoded_bytes())[..16]))
+fn pin_of(netns: &Path, is_seal: bool) -> PathBuf {
+    let digest = hex::encode(&Sha256::digest(netns.as_os_str().as_encoded_bytes())[..16]);
+    Path::new(PINS).join(if is_seal { format!("{SEAL_PREFIX}{digest}") } else { digest })
 }
 
 fn mount_pins() -> io::Result<()> {

@@ -10,7 +10,7 @@
 //! one tracking entry for its caught packets, and another one for the times without the table.
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_APPEND, NLM_F_CREATE};
 use netlink_packet_netfilter::NetfilterProtoFamily;
@@ -39,12 +39,15 @@ pub(in crate::kernel) const FORWARDED_MARK: u32 = 0x5000_0035;
 const TABLE: &str = "pontoon_names";
 const SELECT: &str = "select";
 const TRANSLATE: &str = "translate";
+const DETOUR: &str = "detour";
 /// Before the container's own rules, which could remove the mark or switch the tracking off.
 const SELECT_PRIORITY: i32 = -310;
 /// Before the container's own NAT, and before the services. Both then translate the forwarded query.
 const TRANSLATE_PRIORITY: i32 = -110;
 
-// Offsets in bytes: in an IPv6 header, and from the start of a UDP or TCP header.
+// Offsets in bytes: in an IP header, and from the start of a UDP or TCP header.
+const IPV4_CHECKSUM: i32 = 10;
+const IPV4_DESTINATION: i32 = 16;
 const IPV6_DESTINATION: i32 = 24;
 const DESTINATION_PORT: i32 = 2;
 const DNS_FLAGS: i32 = 10;
@@ -57,6 +60,7 @@ const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
 
 // linux/netfilter/nf_tables.h and nf_conntrack_tuple_common.h
 const NFT_TABLE_F_OWNER: i32 = 2;
+const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: i32 = 1;
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NFTA_HOOK_PRIORITY: u16 = 2;
@@ -93,7 +97,10 @@ impl CatchTable {
 
     /// Adds the chains, with the rules for these listeners.
     pub(in crate::kernel) fn fill(&mut self, listeners: &[CatchListener]) -> io::Result<()> {
-        let mut changes = vec![chain(SELECT, "filter", SELECT_PRIORITY), chain(TRANSLATE, "nat", TRANSLATE_PRIORITY)];
+        let mut changes = vec![
+            chain(SELECT, "filter", libc::NF_INET_LOCAL_OUT, SELECT_PRIORITY),
+            chain(TRANSLATE, "nat", libc::NF_INET_LOCAL_OUT, TRANSLATE_PRIORITY),
+        ];
         for listener in listeners {
             changes.extend([rule(SELECT, &listener.selection()), rule(TRANSLATE, &listener.translation())]);
         }
@@ -127,6 +134,46 @@ impl Drop for CatchTable {
     fn drop(&mut self) {
         // The container can have removed a table without an owner.
         let _ = self.0.delete_table(Family::Inet, TABLE);
+    }
+}
+
+/// The table of a sealed container of Docker, which readdresses the datagrams for Docker's resolver. With a broadcast route
+/// to that resolver, the kernel would deliver them without the lookup that the seal guards.
+pub(crate) struct Detour(Option<Netfilter>);
+
+impl Detour {
+    /// Writes the table in the calling thread's namespace: `meta l4proto udp ip daddr FROM ip daddr set TO`. Fails before
+    /// Linux 5.12, where the container could delete the table.
+    pub(in crate::kernel) fn create(from: Ipv4Addr, to: Ipv4Addr) -> io::Result<Self> {
+        let readdress = [
+            meta(libc::NFT_META_NFPROTO),
+            compare(libc::NFT_CMP_EQ, &[libc::NFPROTO_IPV4 as u8]),
+            meta(libc::NFT_META_L4PROTO),
+            compare(libc::NFT_CMP_EQ, &[libc::IPPROTO_UDP as u8]),
+            payload(libc::NFT_PAYLOAD_NETWORK_HEADER, IPV4_DESTINATION, size_of::<Ipv4Addr>()),
+            compare(libc::NFT_CMP_EQ, &from.octets()),
+            constant(libc::NFT_REG_1, &to.octets()),
+            set_destination(),
+        ];
+        let table = change(libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, vec![number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)]);
+        // Among chains of one priority, the oldest runs last.
+        let last_chain = chain(DETOUR, "filter", libc::NF_INET_LOCAL_IN, i32::MAX);
+
+        let mut socket = Netfilter::open()?;
+        commit(&mut socket, &[table, last_chain, rule(DETOUR, &readdress)])?;
+        Ok(Self(Some(socket)))
+    }
+}
+
+impl Drop for Detour {
+    fn drop(&mut self) {
+        let Some(mut socket) = self.0.take() else { return };
+
+        // The deletion acts at once. Closing the socket would do the same, but waits for a grace period of RCU.
+        let _ = socket.delete_table(Family::Inet, TABLE);
+        if let Ok(runtime) = tokio::runtime::Handle::try_current() {
+            runtime.spawn_blocking(move || drop(socket));
+        }
     }
 }
 
@@ -199,9 +246,9 @@ fn change(message_type: i32, flags: u16, mut attributes: Vec<DefaultNla>) -> Vec
     encode(NetfilterProtoFamily::Inet, flags, message.into())
 }
 
-/// `add chain NAME { type KIND hook output priority PRIORITY; }`
-fn chain(name: &str, kind: &str, priority: i32) -> Vec<u8> {
-    let hook = [number(NFTA_HOOK_HOOKNUM, libc::NF_INET_LOCAL_OUT), number(NFTA_HOOK_PRIORITY, priority)];
+/// `add chain NAME { type KIND hook HOOK priority PRIORITY; }`
+fn chain(name: &str, kind: &str, hook: i32, priority: i32) -> Vec<u8> {
+    let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, priority)];
     let attributes = vec![text(NFTA_CHAIN_NAME, name), text(NFTA_CHAIN_TYPE, kind), nest(NFTA_CHAIN_HOOK, &hook)];
     change(libc::NFT_MSG_NEWCHAIN, NLM_F_CREATE, attributes)
 }
@@ -223,6 +270,18 @@ fn meta(key: i32) -> DefaultNla {
 
 fn payload(header: i32, offset: i32, length: usize) -> DefaultNla {
     expression("payload", &[number(1, libc::NFT_REG_1), number(2, header), number(3, offset), number(4, length as i32)])
+}
+
+/// Writes the IPv4 destination, and corrects both checksums.
+fn set_destination() -> DefaultNla {
+    let place = [
+        number(2, libc::NFT_PAYLOAD_NETWORK_HEADER),
+        number(3, IPV4_DESTINATION),
+        number(4, size_of::<Ipv4Addr>() as i32),
+    ];
+    let checksums =
+        [number(6, libc::NFT_PAYLOAD_CSUM_INET), number(7, IPV4_CHECKSUM), number(8, NFT_PAYLOAD_L4CSUM_PSEUDOHDR)];
+    expression("payload", &[&place[..], &[number(5, libc::NFT_REG_1)], &checksums].concat())
 }
 
 fn mask(bits: &[u8]) -> DefaultNla {

@@ -4,14 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{EndpointId, NodeId};
 use pontoon_model::object::{Endpoint, Sandbox};
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::state::State;
+use pontoon_proto::PODMAN_DOMAIN;
 use pontoon_proto::value::switch;
 
 use crate::containers::labels::keys::DNS_LABEL;
 use crate::containers::workloads::on_all_networks;
-
-/// First search domain of podman's containers.
-pub const SEARCH_DOMAIN: &str = "dns.podman";
 
 /// A container whose queries the daemon catches.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -55,14 +54,17 @@ pub fn gets_names(state: &State, endpoint: &Endpoint) -> bool {
 /// Returns whether the daemon catches the queries. A label on one network counts for all networks, and `false` wins.
 fn is_caught(state: &State, endpoint: &Endpoint) -> bool {
     let wish = |own: &Endpoint| switch(state.workload(own)?.labels.get(DNS_LABEL)?).ok();
+    // An egress rule with a name needs the queries.
+    let is_restricted =
+        |own: &Endpoint| state.networks.get(&own.network).is_some_and(|on| on.egress_mode() != PolicyMode::Off);
+    let by_default = || endpoint.runtime.is_some() || on_all_networks(state, endpoint).any(is_restricted);
 
-    !endpoint.is_of_docker()
-        && on_all_networks(state, endpoint).filter_map(wish).min().unwrap_or(endpoint.runtime.is_some())
+    !endpoint.is_of_docker() && on_all_networks(state, endpoint).filter_map(wish).min().unwrap_or_else(by_default)
 }
 
-/// Returns the part of a name before [`SEARCH_DOMAIN`]. `name` is in lower case, without a final dot.
+/// Returns the part of a name before [`PODMAN_DOMAIN`]. `name` is in lower case, without a final dot.
 pub fn without_search_domain(name: &str) -> Option<&str> {
-    name.strip_suffix(SEARCH_DOMAIN)?.strip_suffix('.')
+    name.strip_suffix(PODMAN_DOMAIN)?.strip_suffix('.')
 }
 
 #[cfg(test)]

@@ -1,7 +1,10 @@
-//! Name servers that a container of podman calls only for want of a real one. On a bridge, aardvark-dns asks the host's
-//! server in these cases.
+//! Podman's habits with names: the servers that a container calls only for want of a real one, and the files of
+//! aardvark-dns, the name server of its bridges.
 
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+
+/// Folder in which netavark describes each bridge to aardvark-dns.
+pub const AARDVARK_FOLDER: &str = "/run/containers/networks/aardvark-dns";
 
 /// Google's servers, which podman gives to a container if the host has only servers on loopback.
 const PUBLIC: [IpAddr; 4] = [
@@ -40,11 +43,52 @@ impl NameServers {
     }
 }
 
+/// A file in [`AARDVARK_FOLDER`]. The first line has the addresses of the name server. Each further line has a container's
+/// id, IPv4 addresses, IPv6 addresses and names.
+#[derive(Debug)]
+pub struct BridgeFile {
+    /// Name of the file.
+    pub name: String,
+    /// Content.
+    pub text: String,
+}
+
+impl BridgeFile {
+    /// Returns whether the bridge is internal, and has this name server.
+    pub fn is_internal_with(&self, server: IpAddr) -> bool {
+        let servers = self.text.split_whitespace().next().unwrap_or_default();
+        self.name.ends_with("%int") && servers.split(',').any(|own| own.parse() == Ok(server))
+    }
+
+    /// Returns the addresses of a name, if the container with the id `client` is on the bridge.
+    pub fn addresses(&self, client: &str, name: &str) -> Vec<IpAddr> {
+        let lines: Vec<Vec<&str>> = self.text.lines().skip(1).map(|line| line.split(' ').collect()).collect();
+        if !lines.iter().any(|fields| fields[0] == client) {
+            return Vec::new();
+        }
+
+        let has_name = |names: &&str| names.split(',').any(|own| own.eq_ignore_ascii_case(name));
+        let lists = lines.iter().filter(|fields| fields.get(3).is_some_and(has_name)).flat_map(|fields| &fields[1..3]);
+        lists.flat_map(|list| list.split(',')).filter_map(|address| address.parse().ok()).collect()
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use pontoon_model::fixtures::world::ip;
 
     use super::*;
+
+    #[test]
+    fn a_bridge_has_names_only_for_its_containers() {
+        let text = "10.89.0.1,fd00::1\naa 10.89.0.2  web,aa\n\nbb 10.89.0.3 fd00::3 DB,bb 192.0.2.1\ncc".to_owned();
+        let bridge = BridgeFile { name: "back%int".to_owned(), text };
+
+        assert_eq!(bridge.addresses("aa", "db"), ["10.89.0.3", "fd00::3"].map(ip));
+        assert_eq!(bridge.addresses("bb", "web"), [ip("10.89.0.2")]);
+        assert!(bridge.addresses("dd", "db").is_empty());
+        assert!(bridge.is_internal_with(ip("fd00::1")) && !bridge.is_internal_with(ip("10.89.0.2")));
+    }
 
     #[test]
     fn only_a_server_that_nobody_has_chosen_is_replaced() {

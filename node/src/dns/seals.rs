@@ -1,0 +1,105 @@
+//! Closes Docker's resolver in the containers under enforced egress rules. That resolver can forward any name from the
+//! host's namespace, where no filter sees the query.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+
+use futures::future::join_all;
+use pontoon_rules::diagnosis::warnings::Code;
+use pontoon_rules::features::dns::restricted::enforcing;
+use pontoon_store::model::id::{EndpointId, NetworkId};
+
+use super::{Resolver, in_namespace};
+use crate::kernel::Seal;
+use crate::member::Member;
+
+/// Remedy for a namespace without its seal.
+pub(super) const CURE: &str = "make /run/pontoon-bpf writable, and run pontoon doctor to check the kernel";
+
+/// The seals of a member. They stay in the kernel when the value is dropped.
+#[derive(Default)]
+pub(super) struct Seals {
+    /// Networks that enforce egress rules.
+    pub(super) networks: BTreeSet<NetworkId>,
+    /// Paths of the namespaces that need a seal, by their endpoints on these networks.
+    wanted: BTreeMap<EndpointId, String>,
+    /// True if `wanted` has all running containers. A starting container may have the seal of the previous daemon.
+    is_complete: bool,
+    /// Seals by the path of their namespace.
+    present: BTreeMap<String, Seal>,
+    has_swept: bool,
+    /// True if a starting container has no namespace yet. Before Docker 28, no call of the driver follows its creation.
+    pub(super) awaits_namespace: bool,
+}
+
+impl Seals {
+    /// Follows the view, and lifts the unwanted seals. `clients`: the endpoints with their namespaces, sorted.
+    pub(super) fn follow(&mut self, member: &Member, clients: &[(EndpointId, String)]) {
+        let (view, ended) = member.view_with_ended();
+        self.networks = enforcing(&view);
+        self.wanted.clear();
+        self.is_complete = true;
+
+        if !self.networks.is_empty() {
+            let enforced = view.endpoints_of_node(member.node()).filter(|own| self.networks.contains(&own.network));
+            for endpoint in enforced.filter(|own| own.is_up() && own.is_of_docker() && !ended.contains(&own.id)) {
+                match clients.binary_search_by_key(&endpoint.id, |(id, _)| *id) {
+                    Ok(position) => drop(self.wanted.insert(endpoint.id, clients[position].1.clone())),
+                    Err(_) => self.is_complete = false,
+                }
+            }
+        }
+        drop((view, ended));
+
+        let wanted: BTreeSet<_> = self.wanted.values().collect();
+        self.present.extract_if(.., |netns, _| !wanted.contains(netns)).for_each(|(_, seal)| seal.lift());
+    }
+
+    /// Seals the wanted namespaces that exist, and publishes the failures.
+    pub(super) async fn add_missing(&mut self, member: &Member, names: &Resolver) {
+        let mut missing: BTreeSet<String> = self.wanted.values().cloned().collect();
+        missing.retain(|netns| !self.present.contains_key(netns));
+        let attempts: Vec<_> = missing.iter().map(|netns| in_namespace(netns.clone(), Seal::begin)).collect();
+        let attempts = join_all(attempts).await;
+
+        let mut failures = BTreeMap::new();
+        self.awaits_namespace = false;
+        for (netns, attempt) in missing.into_iter().zip(attempts) {
+            let view = member.view();
+            let ids = self.wanted.iter().filter(|(_, own)| **own == netns).map(|(id, _)| id);
+            let mut endpoints = ids.filter_map(|id| view.endpoints.get(id));
+
+            match attempt {
+                Ok(Some(seal)) => drop(self.present.insert(netns.clone(), seal)),
+                Ok(None) => {
+                    self.awaits_namespace |= endpoints.any(|own| own.sandbox().is_none_or(|at| at.netns != netns))
+                }
+                Err(error) => failures.extend(
+                    endpoints
+                        .map(|own| (own.id, format!("cannot filter the names of container {}: {error}", own.name))),
+                ),
+            }
+        }
+
+        member.warnings.set_texts(Code::EgressNames, failures.values().map(|failure| format!("{failure}; {CURE}")));
+        *names.unsealed.lock() = failures;
+    }
+
+    /// Returns whether this member has sealed a namespace.
+    pub(super) fn has(&self, netns: &str) -> bool {
+        self.present.contains_key(netns)
+    }
+
+    /// Returns whether [`Self::sweep`] is possible, and has not happened.
+    pub(super) fn needs_sweep(&self) -> bool {
+        self.is_complete && !self.has_swept
+    }
+
+    /// Lifts the unwanted seals of earlier daemons. Call this after [`Self::follow`] with an up-to-date view.
+    pub(super) fn sweep(&mut self) {
+        if self.needs_sweep() {
+            Seal::lift_others(self.wanted.values().map(Path::new));
+            self.has_swept = true;
+        }
+    }
+}
