@@ -7,6 +7,7 @@ use pontoon_rules::dataplane::firewall::SidePaths;
 use pontoon_rules::dataplane::guard::FORGERY_KINDS;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::object::{Firewall, Guard, GuardSet as Set};
+use pontoon_rules::features::outbound::table::Wanted;
 
 use super::*;
 
@@ -117,4 +118,22 @@ fn the_name_of_an_interface_stays_text() {
     let firewall = Firewall { inside: ["\"};#", "br*", "docker0"].map(str::to_owned).into(), ..Firewall::default() };
     bench.tables.write_firewall(&firewall, &SidePaths::default(), &mut bench.shapes).unwrap();
     assert_eq!(bench.fresh(&firewall.table()), Some(firewall.table()));
+}
+
+#[test]
+fn the_listings_of_the_host_outlast_only_the_transactions_of_the_egress_filter() {
+    let bench = Bench::new();
+    let names = KernelNames { netns: "listings".to_owned(), ..KernelNames::default() };
+    let open = || (Tables::on_host(&names, names.table()).unwrap(), OutboundFilter::new(&names).unwrap());
+    let (mut tables, mut filter) = netns::run_in(&bench.namespace.file, open).unwrap();
+    let mut release = |port: &str| filter.apply(&Wanted { released: [port.to_owned()].into(), ..Wanted::default() });
+
+    release("veth1").unwrap();
+    tables.has(Family::Inet).unwrap();
+    release("veth2").unwrap();
+    assert!(tables.is_undisturbed(0).unwrap());
+
+    bench.shell("nft add table ip other");
+    release("veth3").unwrap();
+    assert!(!tables.is_undisturbed(0).unwrap());
 }

@@ -238,8 +238,7 @@ fn a_host_link_is_no_way_out() {
         assert!(!witnesses.have_secret(), "{name}");
     }
 
-    host.netns
-        .run(&format!("nft flush chain ip {0} from_link && nft flush chain ip6 {0} from_link", host.names.table()));
+    host.netns.run(&format!("nft delete table ip {0} && nft delete table ip6 {0}", host.names.table()));
     for (name, packet) in &packets {
         send(&container, &[&macs[..], packet].concat());
         wait_for(name, || witnesses.have_secret());

@@ -290,8 +290,8 @@ impl Host<'_> {
     /// `--allow-in`, and drops the rest. `input` also accepts neighbour discovery, and closes the address of each link
     /// to the other interfaces.
     ///
-    /// A link must be no way past the egress rules. So a container cannot join another flow of the host, neither with a
-    /// foreign source nor with an error of ICMP.
+    /// A link must be no way past the egress rules. So `from_link` drops an error of ICMP about another flow of the
+    /// host, and `steer_incoming` drops a foreign source.
     ///
     /// `forward` sends each packet towards a link to `transit`. That chain accepts open connections, translated
     /// connections and the clients of `--route-for`, and drops the rest. While the host awaits its engine, only open
@@ -319,7 +319,6 @@ impl Host<'_> {
             r#"
     chain from_link {{
         ct state related ct original {ip} saddr != {subnets} ct reply {ip} saddr != {subnets} drop
-        {ip} saddr != {subnets} ct state != related fib saddr . iif oif missing drop
         ct state established,related accept{from_link}
         drop
     }}

@@ -178,7 +178,9 @@ fn hold_elements(wanted: &Wanted) -> Elements {
 
     // An audit blocks nothing, also from further addresses.
     let audited = wanted.bound.iter().filter(|(_, binding)| !is_enforced(binding)).map(|(name, _)| name);
-    let released = wanted.released.iter().chain(audited).map(|port| RELEASED.element(key(port)));
+    // A release takes effect before a binding.
+    let unbound = wanted.released.iter().filter(|port| !wanted.bound.contains_key(*port));
+    let released = unbound.chain(audited).map(|port| RELEASED.element(key(port)));
     let held = wanted.held.iter().map(|bridge| HELD.element(key(bridge)));
 
     held.chain(released).map(|element| (element, None)).collect()

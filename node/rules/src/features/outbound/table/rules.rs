@@ -33,7 +33,8 @@ use crate::dataplane::object::Place;
 use crate::features::policy::MAX_REFUSALS;
 
 /// Options of the sets of refusals. The timeout must equal [`crate::features::policy::REFUSAL_LIFE`].
-const REFUSAL_OPTIONS: &str = "flags dynamic, timeout; timeout 1h";
+/// Without `counter`, nft 0.9.8 crashes when it loads its own listing of the elements.
+const REFUSAL_OPTIONS: &str = "flags dynamic, timeout; timeout 1h; counter";
 /// Maximum number of remembered verdicts of a family. Further packets are judged one by one.
 const MAX_PASSED: usize = 16_384;
 /// Options of the remembered verdicts. A changed address of the host takes effect after the timeout at the latest.

@@ -71,6 +71,12 @@ fn no_transaction_leaves_a_container_with_a_part_of_its_rules() {
 }
 
 #[test]
+fn an_enforced_port_is_never_released() {
+    let wanted = Wanted { released: ["veth2".to_owned()].into(), ..with([container(2, 0)]) };
+    assert!(Layout::new(0).update(&wanted).to.keys().all(|element| element.set != "released"));
+}
+
+#[test]
 fn an_address_of_two_ports_belongs_to_neither() {
     let mut layout = Layout::new(0);
     layout.update(&with([container(2, 0)]));

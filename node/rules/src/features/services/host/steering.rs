@@ -28,10 +28,12 @@ pub(super) fn ports(protocol: Protocol) -> Set {
 /// the way of their connection.
 ///
 /// `steer_incoming` runs after the translation:
-/// 1. Marks a reply from a link. A reply needs the mark only for filters of the reverse path, such as `rp_filter` and
+/// 1. Drops a packet from a link whose source is not behind that link. A container could otherwise join any flow of the
+///    host. Linux 5.10 can check the route only at this hook.
+/// 2. Marks a reply from a link. A reply needs the mark only for filters of the reverse path, such as `rp_filter` and
 ///    firewalld's filter. The mark would misroute a reply that the host routes by another mark, or whose client has an
 ///    address in `subnets`.
-/// 2. Sends a request to `steer` if its connection is translated to a backend.
+/// 3. Sends a request to `steer` if its connection is translated to a backend.
 ///
 /// `steer_own` does the same for the host's own requests. The first packet has no translation yet, and gets its mark in
 /// the chain that translates the packet.
@@ -58,6 +60,7 @@ pub(super) fn chains(ip: &str, links: &str, subnets: &str) -> String {
     }}
     chain steer_incoming {{
         type filter hook prerouting priority -80; policy accept;
+        iifname "{links}" {ip} saddr != {subnets} ct state new,established fib saddr . iif oif missing drop
         iifname "{links}" meta mark 0 {ip} daddr != {subnets} {set} accept
         {is_request} goto steer
     }}
