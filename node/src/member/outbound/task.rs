@@ -70,7 +70,7 @@ async fn follow(member: &Arc<Member>, after_pass: fn(&Member), on_listening: imp
     // The sockets report all later changes. The repair and the first pass find the earlier ones.
     let links = LinkEvents::open().map_err(deaf)?;
     let alarm = outbound.on_thread(|this| Ok(this.opened(&mut this.writer.lock())?.filter.alarm()?)).await?;
-    outbound.on_thread(Outbound::repair).await?;
+    repair(outbound).await;
     on_listening();
 
     let mut extent = Extent::Ports;
@@ -90,14 +90,19 @@ async fn follow(member: &Arc<Member>, after_pass: fn(&Member), on_listening: imp
             event = links.changed() => event.map(|()| Extent::Ports).map_err(deaf)?,
             event = alarm.changed() => {
                 event.map_err(deaf)?;
-                outbound.on_thread(Outbound::repair).await?;
-                Extent::View
+                repair(outbound).await;
+                Extent::Ports
             }
             () = outbound.wake.notified() => Extent::Ports,
             () = changed(&mut changes) => Extent::View,
             _ = upkeep.tick() => Extent::Upkeep,
         };
     }
+}
+
+/// After a failure, the next pass over the ports tries again, and reports the error.
+async fn repair(outbound: &Arc<Outbound>) {
+    let _ = outbound.on_thread(Outbound::repair).await;
 }
 
 fn deaf(error: io::Error) -> DaemonError {
