@@ -11,6 +11,7 @@ mod classic;
 mod diagnosis;
 mod discovery;
 mod docker;
+mod egress;
 mod etcd;
 mod failover;
 mod fill;
@@ -63,6 +64,9 @@ struct CommandLine {
     /// Local containers in the benchmark `discovery`; fewer give a quick try
     #[arg(long, default_value_t = discovery::CONTAINERS)]
     containers: u16,
+    /// Rules of the larger network in the benchmark `egress`; fewer give a quick try
+    #[arg(long, default_value_t = egress::MANY_RULES)]
+    rules: u16,
     #[command(flatten)]
     release: release::Settings,
     #[command(subcommand)]
@@ -95,6 +99,8 @@ enum Part {
     Services,
     /// Enforced networks with 10 and 1,000 rules, compared with open networks; the time of a new rule
     Policy,
+    /// Packets, connections, names and `docker run` under 10 and 10,000 egress rules, compared with an open network
+    Egress,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
     /// Memory and idle processor time, compared with etcd
@@ -180,6 +186,7 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         Part::Path => path::measure()?,
         Part::Services => services::measure(runtime)?,
         Part::Policy => policy::measure(runtime)?,
+        Part::Egress => egress::measure(runtime, line.rules)?,
         Part::Program => vec![program::measure(runtime)?],
         Part::Memory => vec![memory::measure(runtime)?],
         Part::Names => names::measure()?,

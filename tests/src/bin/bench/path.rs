@@ -1,5 +1,6 @@
 //! Cost of the path between two containers, compared with the paths of other systems.
 
+mod cards;
 mod layouts;
 mod peers;
 pub(crate) mod processor;
@@ -61,10 +62,12 @@ pub(crate) fn measure() -> Result<Vec<Section>> {
     let mut sections = Vec::new();
     peers::with_peers(|peers| {
         sections.extend([processor_time(&peers.groups)?, throughput(&peers.groups)?]);
-        peers.cut_packets()?;
+        peers.labs.into_iter().try_for_each(peers::cut_packets)?;
         sections.push(in_frames(&peers.groups)?);
         Ok(())
     })?;
+
+    sections.extend(cards::measure()?);
 
     let two = || Options { hosts: 2, ..Options::default() };
     let off = DaemonOptions { args: vec!["--fast-path=off".to_owned()], ..DaemonOptions::default() };

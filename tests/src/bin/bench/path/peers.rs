@@ -11,13 +11,16 @@ use crate::docker::swarm;
 /// Paths on Docker hosts, with Pontoon first in each group.
 pub(super) struct Peers<'a> {
     pub(super) groups: [Group; 2],
-    labs: [&'a Lab; 4],
+    pub(super) labs: [&'a Lab; 4],
+}
+
+/// Returns the options for the two hosts of a system.
+pub(super) fn hosts() -> Options {
+    Options { hosts: 2, engines: vec![EngineKind::Suite("trixie"); 2], ..Options::default() }
 }
 
 /// Starts the hosts of all systems, and calls `measure` with their paths.
 pub(super) fn with_peers(measure: impl FnOnce(&Peers<'_>) -> Result<()>) -> Result<()> {
-    let hosts = || Options { hosts: 2, engines: vec![EngineKind::Suite("trixie"); 2], ..Options::default() };
-
     run_with(hosts(), |ours| {
         ours.form()?;
         run_with(hosts(), |by_hand| {
@@ -35,13 +38,18 @@ pub(super) fn with_peers(measure: impl FnOnce(&Peers<'_>) -> Result<()>) -> Resu
     })
 }
 
-/// Returns the paths between plain namespaces.
-fn between_namespaces(ours: &Cluster, by_hand: &Cluster) -> Result<Group> {
+/// Gives the hosts of the layouts the rules of a real system.
+pub(super) fn prepare_for_layouts(by_hand: &Cluster) -> Result<()> {
     // Pontoon and both overlays add a bridge to Docker's rules, for the way out.
     for host in [0, 1] {
         by_hand.engine(host).docker("network create second")?;
     }
-    layouts::admit(by_hand)?;
+    layouts::admit(by_hand)
+}
+
+/// Returns the paths between plain namespaces.
+fn between_namespaces(ours: &Cluster, by_hand: &Cluster) -> Result<Group> {
+    prepare_for_layouts(by_hand)?;
 
     let paths = vec![
         attached(ours)?,
@@ -54,7 +62,7 @@ fn between_namespaces(ours: &Cluster, by_hand: &Cluster) -> Result<Group> {
 }
 
 /// Attaches a plain namespace on each host. A container without a network has no rules of Docker.
-fn attached(cluster: &Cluster) -> Result<Path> {
+pub(super) fn attached(cluster: &Cluster) -> Result<Path> {
     cluster.cli(0).run("network create plain --wait")?;
 
     let start = |host: usize| -> Result<Container> {
@@ -98,21 +106,20 @@ fn containers(name: &str, cluster: &Cluster, network: &str) -> Result<Path> {
     Path::new(name, ends, cluster.engine(1).docker(&inspect)?.parse()?)
 }
 
-impl Peers<'_> {
-    /// Makes each LAN cut large packets into frames. The hosts then check and merge the frames.
-    pub(super) fn cut_packets(&self) -> Result<()> {
-        for lab in self.labs {
-            let listed = lab.lan().run("ip", &["-json", "link", "show", "type", "veth"])?;
-            let ports: Vec<Value> = serde_json::from_str(&listed)?;
-            for port in &ports {
-                let name = port["ifname"].as_str().context("a port of the LAN has no name")?;
-                lab.lan().run("ethtool", &["--features", name, "tx", "off"])?;
-            }
+/// Returns the names of the ports of a LAN.
+pub(super) fn lan_ports(lab: &Lab) -> Result<Vec<String>> {
+    let ports: Vec<Value> = serde_json::from_str(&lab.lan().run("ip", &["-json", "link", "show", "type", "veth"])?)?;
+    ports.iter().map(|port| Ok(port["ifname"].as_str().context("a port of the LAN has no name")?.to_owned())).collect()
+}
 
-            for host in lab.hosts() {
-                host.netns.run("ethtool", &["--features", LAN_INTERFACE, "gro", "on", "rx", "off"])?;
-            }
-        }
-        Ok(())
+/// Makes a LAN cut large packets into frames. The hosts then check and merge the frames.
+pub(super) fn cut_packets(lab: &Lab) -> Result<()> {
+    for port in lan_ports(lab)? {
+        lab.lan().run("ethtool", &["--features", &port, "tx", "off"])?;
     }
+
+    for host in lab.hosts() {
+        host.netns.run("ethtool", &["--features", LAN_INTERFACE, "gro", "on", "rx", "off"])?;
+    }
+    Ok(())
 }
