@@ -166,6 +166,10 @@ impl CaughtContainers {
 
         for (sandbox, _) in vanished.await.unwrap_or_default() {
             self.served.remove(&sandbox.key);
+            // The listeners end a moment later, and the next round must not take their catch up again.
+            if let Some(begun) = self.names.catches.begun.lock().get_mut(&sandbox.key) {
+                begun.open = Weak::new();
+            }
         }
     }
 
