@@ -227,13 +227,24 @@ INLINE int proves_grant(__u32 ifindex) {
     return port && port->policy == ENFORCED;
 }
 
+// card.c includes this file, and sends frames to other hosts by itself.
+#ifdef WITH_CARD
+INLINE int wrap(struct __sk_buff *skb, const struct station *receiver, __u32 out);
+#else
+#define wrap(skb, receiver, out) TC_ACT_UNSPEC
+#endif
+
 // The frame leaves through the port as a frame of the bridge does, so that it overtakes no such frame of its flow.
-INLINE int forward_policed(struct __sk_buff *skb, const struct ethernet *frame, const void *end, __u32 out) {
+INLINE int forward_policed(struct __sk_buff *skb, const struct ethernet *frame, const void *end,
+                           const struct station *receiver, __u32 out, enum program from) {
     struct flow flow = {skb->ifindex, out};
     enum packet packet = read_flow(frame, end, &flow);
     if (!is_allowed(flow, packet))
         return TO_BRIDGE;
     count(FORWARDED);
+    int wrapped = from == FROM_CONTAINER ? wrap(skb, receiver, out) : TC_ACT_UNSPEC;
+    if (wrapped != TC_ACT_UNSPEC)
+        return wrapped;
     skb->tc_index = SKIPPED;
     return redirect(out, 0);
 }
@@ -274,9 +285,12 @@ INLINE int forward(struct __sk_buff *skb, enum program from) {
     if (!shortcut || shortcut->ifindex == ifindex)
         return TO_BRIDGE;
     if (port->policy != OFF)
-        return forward_policed(skb, frame, end, shortcut->ifindex);
+        return forward_policed(skb, frame, end, &receiver, shortcut->ifindex, from);
     count(FORWARDED);
     if (!shortcut->local) {
+        int wrapped = from == FROM_CONTAINER ? wrap(skb, &receiver, shortcut->ifindex) : TC_ACT_UNSPEC;
+        if (wrapped != TC_ACT_UNSPEC)
+            return wrapped;
         if (port->link_mask)
             skb->priority = HOST_PRIORITY;
         return redirect(shortcut->ifindex, 0);

@@ -106,7 +106,8 @@ impl StateSource for Source {
 /// Opens the host's kernel with the daemon's options.
 fn open_kernel(daemon: &Daemon) -> Result<Linux, KernelError> {
     let config = &daemon.config;
-    Ok(Linux::open(config.names())?.with_fast_path(config.fast_path).with_docker(config.docker.is_some()))
+    let linux = Linux::open(config.names())?.with_underlay(daemon.card.clone(), daemon.vxlan_checksums);
+    Ok(linux.with_fast_path(config.fast_path).with_docker(config.docker.is_some()))
 }
 
 /// Starts a member with all its background tasks.

@@ -3,6 +3,7 @@
 
 mod awaited;
 pub mod manual;
+mod underlay;
 pub mod units;
 pub(crate) mod value;
 
@@ -22,6 +23,8 @@ pub use awaited::Awaited;
 use awaited::{Listeners, PeerPort};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::features::switching::TunnelOptions;
+#[doc(hidden)]
+pub use underlay::UnderlayOptions;
 use value::interface_in;
 use value::{FromText, from_file};
 
@@ -65,6 +68,9 @@ pub struct Arguments {
     #[command(flatten)]
     pub command_line: CommandLine,
 
+    #[command(flatten)]
+    underlay: UnderlayOptions,
+
     /// Write the files for systemd below this folder, such as /usr/local/lib, and exit
     #[arg(long, value_name = "FOLDER")]
     pub units: Option<PathBuf>,
@@ -101,7 +107,14 @@ impl Arguments {
     ///
     /// The file cannot be read, or a value is not allowed.
     pub fn load(self) -> Result<(Config, Vec<Awaited>), ConfigError> {
-        load_with(self.command_line, self.listen)
+        self.load_all().map(|(config, awaited, _)| (config, awaited))
+    }
+
+    /// As [`Self::load`], and also returns the options that [`Config`] lacks.
+    #[doc(hidden)]
+    pub fn load_all(self) -> Result<(Config, Vec<Awaited>, UnderlayOptions), ConfigError> {
+        let (config, awaited, in_file) = load_with(self.command_line, self.listen)?;
+        Ok((config, awaited, self.underlay.or(in_file)))
     }
 }
 
@@ -408,12 +421,15 @@ pub enum ConfigError {
 /// Reads the configuration file, and combines the file with the command line. Without `--config`, the function reads
 /// [`DEFAULT_FILE`] if this file exists. Warnings go to standard error, because the log does not exist yet.
 pub fn load(command_line: CommandLine) -> Result<Config, ConfigError> {
-    load_with(command_line, None).map(|(config, _)| config)
+    load_with(command_line, None).map(|(config, ..)| config)
 }
 
 /// `listen`: the text of the flag or of the variable.
-fn load_with(command_line: CommandLine, listen: Option<String>) -> Result<(Config, Vec<Awaited>), ConfigError> {
-    let (file, listen_in_file) = match &command_line.config {
+fn load_with(
+    command_line: CommandLine,
+    listen: Option<String>,
+) -> Result<(Config, Vec<Awaited>, UnderlayOptions), ConfigError> {
+    let (file, listen_in_file, underlay) = match &command_line.config {
         Some(path) => read_file(path)?,
         None if Path::new(DEFAULT_FILE).exists() => read_file(Path::new(DEFAULT_FILE))?,
         None => Default::default(),
@@ -432,19 +448,24 @@ fn load_with(command_line: CommandLine, listen: Option<String>) -> Result<(Confi
     for warning in warnings(&config).into_iter().chain(missing) {
         eprintln!("pontoond: warning: {warning}");
     }
-    Ok((config, awaited))
+    Ok((config, awaited, underlay))
 }
 
 /// Returns the options in a file, and the text of `listen`.
-fn read_file(path: &Path) -> Result<(Options, Option<String>), ConfigError> {
+fn read_file(path: &Path) -> Result<(Options, Option<String>, UnderlayOptions), ConfigError> {
     let read_error = |source| ConfigError::Read { path: path.into(), source };
     let bytes = fs::read(path).map_err(read_error)?;
     let text = text(&bytes).map_err(|error| read_error(io::Error::new(io::ErrorKind::InvalidData, error)))?;
 
     let parse_error = |source| ConfigError::Parse { path: path.into(), source: Box::new(source) };
-    let values: toml::Table = toml::from_str(&text).map_err(parse_error)?;
+    let mut values: toml::Table = toml::from_str(&text).map_err(parse_error)?;
     let listen = values.get("listen").and_then(|value| Some(value.as_str()?.to_owned()));
-    Ok((toml::from_str(&text).map_err(parse_error)?, listen))
+    let underlay = toml::from_str(&text).map_err(parse_error)?;
+
+    // `Options` rejects the keys of the underlay. Only the text gives an error its line.
+    let removed = UnderlayOptions::KEYS.map(|key| values.remove(key));
+    let options = if removed.iter().any(Option::is_some) { values.try_into() } else { toml::from_str(&text) };
+    Ok((options.map_err(parse_error)?, listen, underlay))
 }
 
 /// Combines the flags and variables in `given` with the file and the defaults, and checks the result.

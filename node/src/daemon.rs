@@ -14,13 +14,13 @@ use tokio::task::AbortHandle;
 use tokio_util::sync::CancellationToken;
 
 use self::counts::DiscoveryCounts;
-use crate::config::Config;
+use crate::config::{Config, UnderlayOptions};
 use crate::dns::Resolver;
 use crate::engine::EngineFacts;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
 use crate::identity::DataDir;
-use crate::kernel::NeighbourLimits;
+use crate::kernel::{CardSetting, NeighbourLimits};
 use crate::member::Member;
 
 /// Daemon, inside or outside a cluster.
@@ -28,6 +28,10 @@ use crate::member::Member;
 pub struct Daemon {
     /// Configuration.
     pub config: Config,
+    /// The fast card. `None`: the option is off.
+    pub(crate) card: Option<CardSetting>,
+    /// True if the VXLAN devices send UDP checksums over IPv4.
+    pub(crate) vxlan_checksums: bool,
     /// Background tasks, for `pontoon status`.
     pub tasks: TaskBoard,
     /// Store that the peer port serves.
@@ -64,6 +68,8 @@ impl Daemon {
     pub fn new(config: Config, data: DataDir, slot: StoreSlot, stop: CancellationToken) -> Self {
         Self {
             config,
+            card: None,
+            vxlan_checksums: true,
             tasks: TaskBoard::new(wall_clock),
             slot,
             stop,
@@ -80,6 +86,12 @@ impl Daemon {
             restart: CancellationToken::new(),
             neighbours: NeighbourLimits::default(),
         }
+    }
+
+    /// Applies the options for the VXLAN packets.
+    pub(crate) fn with_underlay(self, options: UnderlayOptions) -> Self {
+        let card = options.fast_card().map(|name| CardSetting { name: name.to_owned(), report: Arc::default() });
+        Self { card, vxlan_checksums: options.has_checksums(), ..self }
     }
 
     /// Returns the member, or an error outside a cluster.

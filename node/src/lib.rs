@@ -67,7 +67,7 @@ use tokio::task::{JoinError, JoinHandle};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
 
-use config::{Awaited, Config};
+use config::{Awaited, Config, UnderlayOptions};
 use daemon::Daemon;
 use docker::PluginListener;
 use identity::{DataDir, DataDirError};
@@ -134,11 +134,21 @@ pub fn run(config: Config) -> BoxFuture<'static, Result<(), RunError>> {
 
 /// As [`run`], but ends with [`RunError::Restart`] when an awaited interface has an address.
 pub fn run_awaiting(config: Config, awaited: Vec<Awaited>) -> BoxFuture<'static, Result<(), RunError>> {
-    // With the box, this crate compiles the future once. Otherwise each program compiles the future at each build.
-    Box::pin(run_daemon(config, awaited))
+    run_with_underlay(config, awaited, UnderlayOptions::default())
 }
 
-async fn run_daemon(config: Config, awaited: Vec<Awaited>) -> Result<(), RunError> {
+/// As [`run_awaiting`], with the options that [`Config`] lacks.
+#[doc(hidden)]
+pub fn run_with_underlay(
+    config: Config,
+    awaited: Vec<Awaited>,
+    underlay: UnderlayOptions,
+) -> BoxFuture<'static, Result<(), RunError>> {
+    // With the box, this crate compiles the future once. Otherwise each program compiles the future at each build.
+    Box::pin(run_daemon(config, awaited, underlay))
+}
+
+async fn run_daemon(config: Config, awaited: Vec<Awaited>, underlay: UnderlayOptions) -> Result<(), RunError> {
     kernel::check_privileges().map_err(RunError::Privileges)?;
     // Files of this process are for root only, independent of the inherited umask.
     umask(Mode::S_IRWXG | Mode::S_IRWXO);
@@ -158,7 +168,7 @@ async fn run_daemon(config: Config, awaited: Vec<Awaited>) -> Result<(), RunErro
 
     let stop = CancellationToken::new();
     let slot = StoreSlot::new(host::name().unwrap_or_default(), data.key().clone(), wall_clock);
-    let daemon = Arc::new(Daemon::new(config, data, slot.clone(), stop.clone()));
+    let daemon = Arc::new(Daemon::new(config, data, slot.clone(), stop.clone()).with_underlay(underlay));
 
     // Remote administrators connect to the peer port, which hands their connections to the admin API.
     let (admin_sender, remote_admins) = mpsc::channel(serve::ADMINS);

@@ -47,14 +47,14 @@ fn start() -> Result<(), String> {
             .map_err(|error| format!("cannot write the manual pages into {}: {error}", folder.display()));
     }
 
-    let loaded = arguments.load();
+    let loaded = arguments.load_all();
     // The examination also covers an invalid configuration.
     if examine {
-        return print(&runtime()?.block_on(api::stopped::examine(loaded.map(|(config, _)| config))));
+        return print(&runtime()?.block_on(api::stopped::examine(loaded.map(|(config, ..)| config))));
     }
-    let (config, awaited) = loaded.map_err(|error| error.to_string())?;
+    let (config, awaited, underlay) = loaded.map_err(|error| error.to_string())?;
     if check_config {
-        return print(format!("# The configuration is valid.\n{config}").as_bytes());
+        return print(format!("# The configuration is valid.\n{config}{underlay}").as_bytes());
     }
 
     log::start(&config)?;
@@ -65,7 +65,7 @@ fn start() -> Result<(), String> {
     // The first call fixes the origin of the beat that the periodic tasks share.
     pontoon_store::rt::origin();
     let runtime = runtime()?;
-    let result = runtime.block_on(pontoon_node::run_awaiting(config, awaited));
+    let result = runtime.block_on(pontoon_node::run_with_underlay(config, awaited, underlay));
 
     // Tasks that still block a thread have had enough time to end.
     runtime.shutdown_timeout(std::time::Duration::from_secs(1));

@@ -1,5 +1,7 @@
 //! The fast path: its switches, the death of its daemon, and changes by other programs.
 
+pub(crate) mod card;
+
 use std::io::{self, Read};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::sync::mpsc;
@@ -181,13 +183,37 @@ fn a_mac_moves_between_ports_and_hosts() -> Result<()> {
 #[test]
 fn doctor_names_a_missing_offload_and_changes_nothing() -> Result<()> {
     with_pair(|cluster, _, _| {
-        let (host, offload) = (&cluster.hosts()[0].netns, "tx-udp_tnl-segmentation");
+        let (host, offload) = (&cluster.hosts()[0].netns, "tx-udp_tnl-csum-segmentation");
         host.run("ethtool", &["-K", LAN_INTERFACE, offload, "off"])?;
         let command = format!("ethtool -K {LAN_INTERFACE} {offload} on");
         finds(cluster, 0, "speed", "ok", LAN_INTERFACE, &["3.8 times", &command])?;
         ensure!(host.run("ethtool", &["-k", LAN_INTERFACE])?.contains(&format!("{offload}: off")));
         host.run("sh", &["-c", &command])?;
         finds(cluster, 0, "speed", "ok", LAN_INTERFACE, &["offloads on", offload, "rx-checksum"])
+    })
+}
+
+#[test]
+fn doctor_offers_vxlan_without_checksums_before_release() -> Result<()> {
+    with_pair(|cluster, one, address| {
+        cluster.hosts()[0].netns.run("ethtool", &["-K", LAN_INTERFACE, "tx-udp_tnl-csum-segmentation", "off"])?;
+        finds(cluster, 0, "speed", "warning", LAN_INTERFACE, &["only without UDP checksums"])?;
+
+        for (file, dropped) in [("vxlan_checksums = \"off\"", "udp checksum != 0"), ("", "udp checksum 0")] {
+            let peer = cluster.hosts()[1].netns.clone();
+            crate::why::drop_input(&peer, &format!("udp dport 4789 {dropped}"))?;
+            one.netns.cannot_reach(address)?;
+
+            cluster.daemon(0).term()?;
+            std::fs::write(cluster.daemon(0).config(), file)?;
+            cluster.daemon(0).up()?;
+            takes(cluster, true, one, address)?;
+            peer.run("nft", &["delete table inet filter"])?;
+            if !file.is_empty() {
+                crate::doctor::is_well(cluster, 0)?;
+            }
+        }
+        Ok(())
     })
 }
 

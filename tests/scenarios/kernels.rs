@@ -44,6 +44,11 @@ fn containers_on_two_hosts_reach_each_other() -> Result<()> {
 }
 
 #[test]
+fn the_fast_card_works_or_gives_its_reason() -> Result<()> {
+    crate::fast_path::card::works_or_is_refused()
+}
+
+#[test]
 fn services_work_on_an_encrypted_network() -> Result<()> {
     run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
         for host in cluster.hosts() {

@@ -10,11 +10,14 @@
 //! - [`egress`]: subnets and interfaces of the gateway bridge
 //! - [`runtime_ports`]: ports of `-p` for podman and CNI
 //! - [`fast_path`]: forwarding past the bridges
+//! - [`card`]: VXLAN past the host's stack
 //! - [`wireguard`]: tunnels of the encrypted networks
 //! - [`relay`]: relays, and the addresses of the paths inside the tunnels
 //! - [`probe`]: network for probes between nodes
 //! - [`path_mtu`]: largest packet size between two nodes
 
+#[doc(hidden)]
+pub mod card;
 pub mod desired;
 pub mod egress;
 pub mod fast_path;

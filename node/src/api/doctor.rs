@@ -564,7 +564,15 @@ fn of_host(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResul
         found.extend(me.and_then(|me| kernel::refused_guests(&daemon.config.names(), me, &host.facts)));
         found.extend(doctor::mtu(view, &host.facts));
         found.extend(doctor::routes(view, &host.facts));
-        found.extend(host.offloads.iter().flat_map(|(interface, features)| doctor::offloads(interface, features)));
+
+        let checksums = match underlay {
+            Family::V6 => doctor::UdpChecksums::Required,
+            Family::V4 if daemon.vxlan_checksums => doctor::UdpChecksums::On,
+            Family::V4 => doctor::UdpChecksums::Off,
+        };
+        found.extend(host.offloads.iter().flat_map(|(name, features)| doctor::offloads_for(name, features, checksums)));
+        found
+            .extend(daemon.card.iter().flat_map(|card| doctor::fast_card(&card.name, &card.report.lock(), view.state)));
     }
     found
 }

@@ -8,7 +8,7 @@ use clap::{Args, Command, CommandFactory};
 use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, italic, roman};
 
-use super::{Arguments, DEFAULT_FILE, DISCOVERY_SOCKET, Options};
+use super::{Arguments, DEFAULT_FILE, DISCOVERY_SOCKET, Options, UnderlayOptions};
 
 const ABOUT: &str = "pontoond connects the containers of this host with the containers of other hosts. A new daemon \
                      belongs to no cluster: pontoon init creates a cluster, and pontoon join adds the host to a \
@@ -82,7 +82,7 @@ fn file_page() -> io::Result<Vec<u8>> {
     )]);
 
     page.control("SH", ["KEYS"]);
-    for option in Options::augment_args(Command::new("pontoond")).get_arguments() {
+    for option in UnderlayOptions::augment_args(Options::augment_args(Command::new("pontoond"))).get_arguments() {
         let value = option.get_value_names().and_then(|names| names.first()).map_or("VALUE", |name| name.as_str());
         page.control("TP", []).text([bold(option.get_id().as_str()), roman(" = "), italic(value)]);
         page.text([roman(option.get_help().map(ToString::to_string).unwrap_or_default())]);
@@ -116,7 +116,7 @@ mod tests {
         let page = |name: &str| fs::read_to_string(folder.path().join(name)).unwrap().replace('\\', "");
         let (daemon, file) = (page("man8/pontoond.8"), page("man5/pontoon.toml.5"));
         assert!(daemon.starts_with(".ie") && daemon.contains(".TH pontoond 8"), "{daemon}");
-        for option in Options::augment_args(Command::new("pontoond")).get_arguments() {
+        for option in UnderlayOptions::augment_args(Options::augment_args(Command::new("pontoond"))).get_arguments() {
             let (key, flag) = (option.get_id().as_str(), option.get_long().unwrap());
             assert!(file.contains(&format!("fB{key}fR = ")), "{key} is not in {file}");
             assert!(daemon.contains(&format!("fB--{flag}fR")), "{flag} is not in {daemon}");

@@ -221,7 +221,7 @@ fn try_vxlan(host: &mut Namespace, overlay: &mut Namespace) -> Result<(), Kernel
         silent: true,
     };
 
-    link::add_vxlan(&mut host.netlink, overlay.file.as_raw_fd(), &vxlan)
+    link::add_vxlan(&mut host.netlink, overlay.file.as_raw_fd(), &vxlan, true)
         .map_err(KernelError::netlink("create a VXLAN device"))?;
     join(&mut overlay.netlink, &vxlan.name, InfoBridgePort::Learning(false))
 }

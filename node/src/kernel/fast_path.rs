@@ -1,5 +1,6 @@
 //! Programs and maps of the fast path (`node/bpf/forward.c`); see docs/decisions/fast-path.md.
 
+pub(super) mod card;
 mod filter;
 mod maps;
 
@@ -11,8 +12,13 @@ use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
 use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
 use aya::programs::{LinkOrder, ProgramError, ProgramFd, SchedClassifier, TcAttachType};
 use aya::{Ebpf, Pod};
+use parking_lot::Mutex;
+use pontoon_rules::dataplane::card::CardObstacle;
+use pontoon_rules::dataplane::naming::{KernelNames, vxlan_named};
 use pontoon_rules::dataplane::object::{Accelerator, Key, Object, Shortcut};
+use pontoon_store::model::encryption::Transport;
 
+use self::card::{CardSetting, FastCard};
 use self::filter::Hook;
 use self::maps::{PortValue, ShortcutValue, StationKey};
 use super::bpf::{self, BPF_ANY};
@@ -64,13 +70,32 @@ pub(super) struct FastPath {
     /// TCX links, which take the place of the filters at ports without a qdisc.
     tcx_links: BTreeMap<Hook, SchedClassifierLink>,
     /// The loaded object file, through which aya creates a link.
-    object: Ebpf,
+    object: Arc<Mutex<Ebpf>>,
+    /// `None`: the option is off, or the kernel has refused the programs.
+    pub(super) card: Option<FastCard>,
 }
 
 impl FastPath {
     /// Loads the programs, and tests a filter in a temporary namespace.
     pub(super) fn load() -> Result<Self, KernelError> {
-        let mut object = bpf::load(OBJECT).map_err(failed("create the maps"))?;
+        Self::of_object(OBJECT)
+    }
+
+    /// As [`Self::load`], with a fast card. A kernel that refuses the card keeps the rest of the fast path.
+    pub(super) fn load_with_card(names: &KernelNames, setting: &CardSetting) -> Result<Self, KernelError> {
+        let with_card = Self::of_object(card::OBJECT).and_then(|loaded| {
+            let card = FastCard::load(&loaded.object, names, setting.clone())?;
+            Ok(Self { card: Some(card), ..loaded })
+        });
+
+        with_card.or_else(|error| {
+            setting.report.lock().peers = Err(CardObstacle::Failed(error.to_string()));
+            Self::load()
+        })
+    }
+
+    fn of_object(file: &[u8]) -> Result<Self, KernelError> {
+        let mut object = bpf::load(file).map_err(failed("create the maps"))?;
         let mut program = |name| load_program(&mut object, name).map_err(failed("load the programs"));
         let loaded = Self {
             forwarders: [program("from_container")?, program("from_tunnel")?],
@@ -82,7 +107,8 @@ impl FastPath {
             counters: take_map(&mut object, "COUNTERS")?,
             programs: take_map(&mut object, "PROGRAMS")?,
             tcx_links: BTreeMap::new(),
-            object,
+            object: Arc::new(Mutex::new(object)),
+            card: None,
         };
 
         let mut trial = Namespace::unnamed().map_err(failed("test a tc filter"))?;
@@ -184,7 +210,11 @@ impl FastPath {
                 filter::set(&mut overlay.netlink, hook, &program.fd).map_err(failed("add a tc filter"))?;
             }
         }
-        Ok(())
+
+        match (&self.card, vxlan_named(&accelerator.port)) {
+            (Some(card), Some((vni, Transport::Plain))) => card.add_device(overlay, port, vni.get()),
+            _ => Ok(()),
+        }
     }
 
     /// Attaches a program to a port with a TCX link, which needs no qdisc.
@@ -194,8 +224,9 @@ impl FastPath {
             Hook::Egress(_) => TcAttachType::Egress,
         };
 
-        let mut attach = || {
-            let program = classifier(&mut self.object, program)?;
+        let attach = || {
+            let mut object = self.object.lock();
+            let program = classifier(&mut object, program)?;
             let id = program.attach_with_options(port, direction, TcAttachOptions::TcxOrder(LinkOrder::last()))?;
             program.take_link(id)
         };
@@ -207,6 +238,9 @@ impl FastPath {
 
     /// Removes the entry and the TCX links of the port with this index.
     fn remove_port(&mut self, port: u32) -> Result<(), KernelError> {
+        if let Some(card) = &self.card {
+            card.remove_device(port);
+        }
         self.tcx_links.remove(&Hook::Ingress(port));
         self.tcx_links.remove(&Hook::Egress(port));
         self.ports.remove(&port).map_err(failed("remove a port"))

@@ -10,6 +10,7 @@ use netlink_packet_route::link::{
     InfoPortData, InfoVeth, LinkAttribute, LinkExtentMask, LinkFlags, LinkInfo, LinkMessage, State,
 };
 use pontoon_rules::dataplane::object::{Bridge, Ipv6, Port, VethPeer, Vxlan};
+use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::Mac;
 use rtnetlink::{LinkBridge, LinkBridgePort, LinkMessageBuilder, LinkUnspec, LinkVeth, LinkVxlan, LinkWireguard};
 
@@ -265,7 +266,7 @@ pub(super) fn add_bridge(netlink: &mut Netlink, bridge: &Bridge, group: u32) -> 
 
 /// `ip link add NAME netns OURS address MAC mtu N type vxlan id VNI local VTEP dstport PORT nolearning proxy`. The
 /// kernel creates the device in our namespace, and its UDP socket in the namespace of `netlink`.
-pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan) -> Result<(), Refusal> {
+pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan, checksums: bool) -> Result<(), Refusal> {
     let tunnel = &vxlan.tunnel;
     let link = LinkVxlan::new(&vxlan.name, vxlan.vni.get())
         .setns_by_fd(overlay)
@@ -276,7 +277,13 @@ pub(super) fn add_vxlan(netlink: &mut Netlink, overlay: RawFd, vxlan: &Vxlan) ->
         Some(IpAddr::V6(local)) => link.local6(local),
         None => link,
     };
+    let link = link.udp_csum(sends_checksums(vxlan, checksums));
     make(netlink, link.port(tunnel.port).learning(tunnel.learning).proxy(tunnel.proxy).build())
+}
+
+/// Returns whether a device must send UDP checksums. The daemon's option concerns only plain VXLAN over IPv4.
+pub(super) fn sends_checksums(vxlan: &Vxlan, option: bool) -> bool {
+    option || vxlan.transport != Transport::Plain || !matches!(vxlan.tunnel.local, Some(IpAddr::V4(_)))
 }
 
 /// `ip link add NAME netns OURS type wireguard`. The device's UDP socket stays in the namespace of the request.

@@ -24,6 +24,7 @@ use self::execute::Run;
 use super::error::KernelError;
 use super::facts;
 use super::fast_path::FastPath;
+use super::fast_path::card::{CardSetting, FastCard, lift};
 use super::link::{self, Link};
 use super::netns::{self, DIRECTORY, Namespace};
 use super::nft::{FlowCleaner, GuardSupport, SandboxTables, Shapes, Tables};
@@ -53,6 +54,12 @@ pub struct Linux {
     guard_rules: Option<nft::Table>,
     /// True if the daemon's options allow the fast path.
     fast_path_allowed: bool,
+    /// The fast card in the daemon's options.
+    card: Option<CardSetting>,
+    /// True until a pass without a fast card has looked for the lift of an earlier daemon.
+    may_have_lift: bool,
+    /// True if the VXLAN devices send UDP checksums over IPv4.
+    vxlan_checksums: bool,
     /// True if the daemon's options name a socket of Docker.
     works_with_docker: bool,
     /// The fast path, or the kernel's refusal. The first pass loads the programs.
@@ -101,6 +108,9 @@ impl Linux {
             guard_support: None,
             guard_rules: None,
             fast_path_allowed: false,
+            card: None,
+            may_have_lift: true,
+            vxlan_checksums: true,
             works_with_docker: true,
             fast_path: None,
             overlay: None,
@@ -116,6 +126,11 @@ impl Linux {
     #[must_use]
     pub fn with_fast_path(self, allowed: bool) -> Self {
         Self { fast_path_allowed: allowed, ..self }
+    }
+
+    /// Sets the options for the VXLAN packets, before the first pass.
+    pub(crate) fn with_underlay(self, card: Option<CardSetting>, vxlan_checksums: bool) -> Self {
+        Self { card, vxlan_checksums, ..self }
     }
 
     /// States whether the daemon works with Docker, as by default. Only then can published ports wait for Docker.
@@ -139,9 +154,29 @@ impl Linux {
         }
     }
 
+    fn fast_card(&mut self) -> Option<&mut FastCard> {
+        self.fast_path.as_mut()?.as_mut().ok()?.card.as_mut()
+    }
+
+    /// Tells the fast card the desired objects. Without a card, removes the lift of an earlier daemon.
+    fn follow_with_card(&mut self, desired: &Desired) -> Result<(), KernelError> {
+        if let Some(card) = self.fast_card() {
+            card.follow(desired);
+        } else if let Some(overlay) = &mut self.overlay
+            && std::mem::take(&mut self.may_have_lift)
+        {
+            lift::remove(&mut overlay.netlink, &self.names)?;
+        }
+        Ok(())
+    }
+
     /// Loads the fast path if necessary, and adds its state and its counters to the facts.
     fn add_fast_path(&mut self, facts: &mut HostFacts) {
-        let counts = match self.fast_path.get_or_insert_with(FastPath::load) {
+        let load = || match &self.card {
+            Some(card) => FastPath::load_with_card(&self.names, card),
+            None => FastPath::load(),
+        };
+        let counts = match self.fast_path.get_or_insert_with(load) {
             Ok(fast_path) => fast_path.enable().and_then(|()| fast_path.counts()).map_err(|error| error.to_string()),
             Err(error) => Err(error.to_string()),
         };
@@ -227,6 +262,14 @@ impl Linux {
     }
 
     pub(super) fn remove_namespace(&mut self) -> Result<(), KernelError> {
+        // The fast card keeps the namespace alive.
+        if self.fast_card().is_some() {
+            self.fast_path = None;
+        }
+        if let Some(overlay) = &mut self.overlay {
+            lift::remove(&mut overlay.netlink, &self.names)?;
+        }
+
         self.overlay = None;
         self.overlay_tables = None;
         netns::remove(&self.path())
@@ -248,8 +291,8 @@ impl Linux {
         let overlay = self.overlay()?.file.as_raw_fd();
         // The device's UDP socket stays in the namespace of the request.
         let result = match vxlan.transport {
-            Transport::Plain => link::add_vxlan(&mut self.host, overlay, vxlan),
-            Transport::Encrypted => link::add_vxlan(self.guarded_overlay()?, overlay, vxlan),
+            Transport::Plain => link::add_vxlan(&mut self.host, overlay, vxlan, self.vxlan_checksums),
+            Transport::Encrypted => link::add_vxlan(self.guarded_overlay()?, overlay, vxlan, true),
         };
 
         result.map_err(|refusal| match refusal.errno {
@@ -329,11 +372,15 @@ impl Kernel for Linux {
         if self.fast_path_allowed {
             self.add_fast_path(&mut facts);
         }
+        if let Some(card) = self.fast_card() {
+            card.set_address(vtep);
+        }
         Ok(facts)
     }
 
     fn observe(&mut self, desired: &Desired) -> Result<Observed, KernelError> {
         self.adopt()?;
+        self.follow_with_card(desired)?;
         let tables = self.observe_tables(desired)?;
         let disturbed = self.take_disturbed();
 
@@ -345,7 +392,7 @@ impl Kernel for Linux {
             collector.insert(Object::Namespace(OurNamespace { mounted: overlay.is_at(&path), bridge_netfilter }));
 
             let fast_path = self.fast_path.as_mut().and_then(|loaded| loaded.as_mut().ok());
-            collector.overlay(&mut overlay.netlink, fast_path)?;
+            collector.overlay(&mut overlay.netlink, fast_path, self.vxlan_checksums)?;
             collector.tunnels(overlay, &mut self.endpoints)?;
             stop_threaded_napi(overlay, &self.endpoints, &mut self.unthreaded)?;
         }

@@ -57,6 +57,7 @@ pub use error::{KernelError, Refusal};
 pub(crate) use examine::{closed_ports, refused_guests, service_trial};
 pub use examine::{look, trials};
 pub use facts::facts_now;
+pub(crate) use fast_path::card::CardSetting;
 pub use linux::Linux;
 pub(crate) use neighbour::macs_on_host;
 pub(crate) use neighbour_limits::NeighbourLimits;

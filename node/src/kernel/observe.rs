@@ -26,7 +26,7 @@ use super::address::{self, SeenAddress, SeenRoute};
 use super::error::KernelError;
 use super::facts::is_on_link;
 use super::fast_path::FastPath;
-use super::link::{ANY_INDEX, Link};
+use super::link::{ANY_INDEX, Link, sends_checksums};
 use super::neighbour::SeenNeighbour;
 use super::netns::{self, Namespace};
 use super::socket::Netlink;
@@ -82,11 +82,12 @@ impl<'a> Collector<'a> {
         self.observed.objects.contains_key(&Key::Bridge(BridgeUse::Gateway))
     }
 
-    /// Observes our own namespace.
+    /// Observes our own namespace. `checksums`: the daemon's option for the VXLAN devices.
     pub(super) fn overlay(
         &mut self,
         netlink: &mut Netlink,
         fast_path: Option<&mut FastPath>,
+        checksums: bool,
     ) -> Result<(), KernelError> {
         let only = self.desired.extent.lookups();
         let links = Links::read(netlink, &Place::Overlay, only.map(|keys| read::link_names(self.names, keys, false)))?;
@@ -95,7 +96,9 @@ impl<'a> Collector<'a> {
         for link in links.by_index.values() {
             if let Some(vni) = bridge_named(&link.name) {
                 self.insert(Object::Bridge(bridge(link, BridgeUse::Overlay(vni))));
-            } else if let Some(vxlan) = vxlan(link, &links) {
+            } else if let Some(mut vxlan) = vxlan(link, &links) {
+                // The kernel cannot change the checksums of a device. With `misses`, the plan creates the device again.
+                vxlan.tunnel.misses |= has_checksums(link) != sends_checksums(&vxlan, checksums);
                 vxlans.insert(link.index, (vxlan.vni, vxlan.transport));
                 self.insert(Object::Vxlan(vxlan));
             } else if let Some(slot) = slot_named(&link.name).filter(|_| link.is(&InfoKind::Wireguard)) {
@@ -476,6 +479,7 @@ pub(super) fn is_our_name(names: &KernelNames, name: &str) -> bool {
     bridge_named(name).is_some()
         || vxlan_named(name).is_some()
         || slot_named(name).is_some()
+        || name == names.lift()
         || names.endpoint_of_port(false, name).is_some()
 }
 
@@ -503,6 +507,10 @@ fn bridge(link: &Link, purpose: BridgeUse) -> Bridge {
         deaf: false,
         up: link.up,
     }
+}
+
+fn has_checksums(link: &Link) -> bool {
+    !matches!(&link.data, Some(InfoData::Vxlan(data)) if data.contains(&InfoVxlan::UDPCsum(false)))
 }
 
 /// Returns `None` unless the link is a VXLAN device with one of our names.

@@ -103,6 +103,12 @@ pub fn run(scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
 pub fn run_with(options: Options, scenario: impl FnOnce(&mut Cluster) -> Result<()>) -> Result<()> {
     let mut cluster = Cluster::start(options)?;
     let result = scenario(&mut cluster);
+    // The test that has set this variable needs proof that the scenario has used the card.
+    if std::env::var_os("PONTOON_FAST_CARD").is_some() {
+        let packets = (0..cluster.daemons.len()).filter_map(|host| cluster.card_packets(host).ok());
+        println!("packets on a fast card: {}", packets.flatten().sum::<u64>());
+    }
+
     if let Err(error) = &result {
         // The harness prints the error last, where a shortened output loses it.
         eprintln!("--- error\n{error:#}");
@@ -121,6 +127,20 @@ pub fn run_with(options: Options, scenario: impl FnOnce(&mut Cluster) -> Result<
 }
 
 impl Cluster {
+    /// Returns the numbers of packets that a host has sent and received through its fast card.
+    ///
+    /// # Errors
+    ///
+    /// The host has never used a fast card.
+    pub fn card_packets(&self, host: usize) -> Result<[u64; 2]> {
+        let arrived = |netns: &super::Netns| -> Result<u64> {
+            let links: Vec<Value> = serde_json::from_str(&netns.run("ip", &["-j", "-s", "link"])?)?;
+            let lift = links.iter().find(|link| link["ifname"].as_str().is_some_and(|name| name.ends_with("-lift")));
+            lift.and_then(|lift| lift["stats64"]["rx"]["packets"].as_u64()).context("the host has no lift")
+        };
+        Ok([arrived(&self.hosts()[host].netns)?, arrived(self.overlay(host))?])
+    }
+
     /// Creates the hosts, and starts the daemons and, depending on the options, the engines.
     fn start(options: Options) -> Result<Self> {
         ensure!(options.engines.len() + options.booted.len() <= options.hosts, "too few hosts: {options:?}");

@@ -84,6 +84,12 @@ impl KernelNames {
         format!("{}{}o", self.port_prefix(), digits(endpoint))
     }
 
+    /// Returns the name of both ends of the fast card's veth pair.
+    #[doc(hidden)]
+    pub fn lift(&self) -> String {
+        format!("{}-lift", self.port_prefix())
+    }
+
     /// Returns the name of the host's own interface on a network.
     pub fn host_link(&self, vni: Vni) -> String {
         format!("{}h{:x}", self.port_prefix(), vni.get())

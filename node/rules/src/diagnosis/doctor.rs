@@ -50,7 +50,7 @@ pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
 pub use podman::{PodmanSurvey, podman};
 pub use ports::{LinkFilters, OwnPort, closed_ports, own_ports, port_families, refused_ports, untested_ports};
 pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
-pub use speed::{Offload, data_path, limiting_queue, offloads};
+pub use speed::{Offload, UdpChecksums, data_path, fast_card, limiting_queue, offloads, offloads_for};
 pub(crate) use vxlan::UNTRACKED;
 pub use vxlan::{damaged_tcp, unreached, vxlan, with_losses};
 

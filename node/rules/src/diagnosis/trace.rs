@@ -46,6 +46,7 @@ const DESTINATION_PORT_OFFSET: usize = 2;
 
 /// Returns a tag. Its ports lie above those that Linux gives to clients, so that other packets rarely have them.
 pub fn tag(random: u16) -> u16 {
+    /// `FIRST_TAG` of `node/bpf/card.c`.
     const FIRST: u16 = 61_024;
 
     FIRST + random % ((u16::MAX - FIRST) / TAG_PORTS) * TAG_PORTS

@@ -79,6 +79,13 @@ pub(super) fn runs(netlink: &mut Netlink, hook: Hook, program: u32) -> Result<bo
         .any(|answer| matches!(answer, NewTrafficFilter(filter) if filter.attributes.iter().any(has_program))))
 }
 
+/// Returns whether any program has a filter at a hook: `tc filter show dev PORT ingress`.
+pub(super) fn has_any(netlink: &mut Netlink, hook: Hook) -> Result<bool, Refusal> {
+    let mut any = message(hook);
+    any.header.info = 0;
+    Ok(!netlink.dump(&GetTrafficFilter(any))?.is_empty())
+}
+
 /// `tc filter del dev PORT ingress pref 60000 handle 1 bpf`. The qdisc stays: other programs may use the qdisc, and a
 /// port drops frames while its qdiscs change.
 pub(super) fn delete(netlink: &mut Netlink, hook: Hook) -> Result<(), Refusal> {

@@ -1,10 +1,32 @@
 //! Checks of the speed of the containers' traffic: the fast path, and the offloads of the underlay's interface.
 
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
 use pontoon_model::object::Network;
+use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use super::{Check, Finding};
+use crate::dataplane::card::{CardObstacle, CardReport};
 use crate::dataplane::fast_path::Obstacle;
+
+/// Offload that segments the TCP inside VXLAN.
+const SEGMENTATION: &str = "tx-udp_tnl-segmentation";
+/// As [`SEGMENTATION`], for packets with a UDP checksum.
+const CHECKSUM_SEGMENTATION: &str = "tx-udp_tnl-csum-segmentation";
+
+/// UDP checksums in the VXLAN packets of a host.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum UdpChecksums {
+    /// The packets have checksums, as by default.
+    On,
+    /// The daemon's option is off.
+    Off,
+    /// The underlay has IPv6.
+    Required,
+}
 
 /// An offload that VXLAN profits from.
 struct UsefulOffload {
@@ -14,12 +36,11 @@ struct UsefulOffload {
     cost: &'static str,
 }
 
-/// Offloads that `pontoon doctor` reports. The factor was measured on veth, for 64 KiB of TCP: 51.7 instead of 13.5 µs.
-const OFFLOADS: [UsefulOffload; 4] = [
-    UsefulOffload {
-        names: &["tx-udp_tnl-segmentation"],
-        cost: "TCP between hosts takes up to 3.8 times the processor time",
-    },
+/// Cost of a card that cannot segment VXLAN. Measured on veth, for 64 KiB of TCP: 51.7 instead of 13.5 µs.
+const SEGMENTATION_COST: &str = "TCP between hosts takes up to 3.8 times the processor time";
+
+/// Further offloads that `pontoon doctor` reports.
+const OFFLOADS: [UsefulOffload; 3] = [
     UsefulOffload {
         names: &["tx-checksum-ip-generic", "tx-checksum-ipv4"],
         cost: "the processor computes checksums and segments TCP itself",
@@ -61,13 +82,75 @@ pub fn limiting_queue(queue: &str) -> Finding {
     Finding::warning(Check::Speed, evidence, "raise its limit, unless the limit is intended: tc -s qdisc shows it")
 }
 
-/// Reports the offloads of the underlay's interface. A missing offload is no warning: administrators switch offloads
-/// off on cards that damage VXLAN packets.
+/// Reports the peers whose packets take the fast card, and the reasons of the other peers.
+#[doc(hidden)]
+pub fn fast_card(card: &str, report: &CardReport, state: &State) -> Vec<Finding> {
+    let hops = match &report.peers {
+        Ok(hops) => hops,
+        Err(obstacle) => return vec![idle_card(card, obstacle).about(card)],
+    };
+
+    let mut groups = BTreeMap::<Option<String>, Vec<&str>>::new();
+    for node in state.nodes.values() {
+        if let IpAddr::V4(address) = node.data_addr
+            && let Some(hop) = hops.get(&address)
+        {
+            groups.entry(hop.as_ref().err().map(ToString::to_string)).or_default().push(&node.name);
+        }
+    }
+
+    let CardReport { sent, received, .. } = report;
+    let evidence = groups.into_iter().map(|(obstacle, nodes)| match obstacle {
+        Some(obstacle) => format!("the fast card {card} is not in use for {}: {obstacle}", nodes.join(", ")),
+        None => format!(
+            "the fast card {card} is in use for {}: this host's firewall does not see these VXLAN packets \
+             ({sent} sent, {received} received)",
+            nodes.join(", ")
+        ),
+    });
+    evidence.map(|evidence| Finding::ok(Check::Speed, evidence).about(card)).collect()
+}
+
+fn idle_card(card: &str, obstacle: &CardObstacle) -> Finding {
+    let evidence = format!("the fast card {card} is not in use: {obstacle}");
+    let cure = match obstacle {
+        CardObstacle::Unused => return Finding::ok(Check::Speed, evidence),
+        CardObstacle::Missing => {
+            "name the card that has the data address in the option fast_card, and restart pontoond"
+        }
+        _ => "remove that cause; or remove the option fast_card, and restart pontoond",
+    };
+    Finding::warning(Check::Speed, evidence, cure)
+}
+
+/// Reports the offloads of the underlay's interface, for a host with the default options.
 pub fn offloads(interface: &str, features: &[Offload]) -> Vec<Finding> {
+    offloads_for(interface, features, UdpChecksums::On)
+}
+
+/// Reports the offloads of the underlay's interface. A missing offload is a warning only if an option of the daemon
+/// avoids its cost: administrators switch offloads off on cards that damage VXLAN packets.
+#[doc(hidden)]
+pub fn offloads_for(interface: &str, features: &[Offload], checksums: UdpChecksums) -> Vec<Finding> {
+    let is_on = |name: &str| features.iter().find(|feature| feature.name == name).map(|feature| feature.on);
+    let names: &[&str] = if checksums == UdpChecksums::Off { &[SEGMENTATION] } else { &[CHECKSUM_SEGMENTATION] };
+    let mut found = describe(interface, features, UsefulOffload { names, cost: SEGMENTATION_COST });
+
+    if checksums == UdpChecksums::On && is_on(SEGMENTATION) == Some(true) && is_on(CHECKSUM_SEGMENTATION) == Some(false)
+    {
+        let evidence = format!("{interface} segments VXLAN only without UDP checksums: {SEGMENTATION_COST}");
+        let cure = "set vxlan_checksums = \"off\" in /etc/pontoon/pontoon.toml, and restart pontoond";
+        found.push(Finding::warning(Check::Speed, evidence, cure).about(interface));
+    }
+    found
+}
+
+/// Lists the offloads that are on, and the cost of each other offload.
+fn describe(interface: &str, features: &[Offload], segmentation: UsefulOffload) -> Vec<Finding> {
     let mut on = Vec::new();
     let mut missing = Vec::new();
 
-    for UsefulOffload { names, cost } in OFFLOADS {
+    for UsefulOffload { names, cost } in [segmentation].into_iter().chain(OFFLOADS) {
         let known = features.iter().filter(|feature| names.contains(&feature.name.as_str()));
         match known.max_by_key(|feature| (feature.on, feature.changeable)) {
             Some(Offload { name, on: true, .. }) => on.push(name.as_str()),
@@ -96,7 +179,7 @@ mod tests {
     #[test]
     fn a_missing_offload_has_its_cost_and_its_command() {
         let features = [
-            ("tx-udp_tnl-segmentation", false, true),
+            ("tx-udp_tnl-csum-segmentation", false, true),
             ("tx-checksum-ipv4", true, true),
             ("tx-checksum-ip-generic", false, false),
             ("rx-checksum", false, false),
@@ -106,11 +189,24 @@ mod tests {
         let found: Vec<String> = offloads("eth0", &features).into_iter().map(|finding| finding.evidence).collect();
         let expected = [
             "eth0 has these offloads on: tx-checksum-ipv4",
-            "eth0 has tx-udp_tnl-segmentation off: TCP between hosts takes up to 3.8 times the processor time; to switch \
-             on, unless the card damages VXLAN packets: ethtool -K eth0 tx-udp_tnl-segmentation on",
+            "eth0 has tx-udp_tnl-csum-segmentation off: TCP between hosts takes up to 3.8 times the processor time; to \
+             switch on, unless the card damages VXLAN packets: ethtool -K eth0 tx-udp_tnl-csum-segmentation on",
             "the driver of eth0 lacks rx-checksum: the processor verifies the checksum of each packet",
         ];
         assert_eq!(found, expected);
         assert_eq!(offloads("eth0", &[]), []);
+    }
+
+    #[test]
+    fn the_option_is_the_cure_only_where_it_helps() {
+        let has_cure = |plain: bool, with_checksum: bool, checksums| {
+            let features = [(SEGMENTATION, plain), (CHECKSUM_SEGMENTATION, with_checksum)];
+            let features = features.map(|(name, on)| Offload { name: name.to_owned(), on, changeable: false });
+            offloads_for("eth0", &features, checksums).iter().any(|finding| finding.cure.contains("vxlan_checksums"))
+        };
+
+        assert!(has_cure(true, false, UdpChecksums::On));
+        assert!(!has_cure(true, true, UdpChecksums::On) && !has_cure(false, false, UdpChecksums::On));
+        assert!(!has_cure(true, false, UdpChecksums::Off) && !has_cure(true, false, UdpChecksums::Required));
     }
 }
