@@ -19,6 +19,7 @@ use tonic::Status;
 use super::inquiry::{ANSWER_TIMEOUT, TOO_MANY_DROPS};
 use crate::daemon::Daemon;
 use crate::diagnosis::{blocking, traces};
+use crate::dns;
 use crate::docker;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
@@ -93,7 +94,7 @@ async fn answer(daemon: &Daemon, request: v1::InquireRequest) -> Result<v1::Inqu
     }
 
     if request.index > 0 {
-        catch_up(&member, LogIndex(request.index), &mut answer).await?;
+        catch_up(daemon, &member, LogIndex(request.index), &mut answer).await?;
     }
 
     if request.drops_of > 0 {
@@ -162,7 +163,12 @@ pub(super) async fn report_engine(daemon: &Daemon, member: &Member) -> Option<v1
 
 /// Waits until this host has reported its labels, and its kernel has the state of `index`. Adds the reached index and
 /// the problems of the host to the answer.
-async fn catch_up(member: &Member, index: LogIndex, answer: &mut v1::InquireResponse) -> Result<(), DaemonError> {
+async fn catch_up(
+    daemon: &Daemon,
+    member: &Member,
+    index: LogIndex,
+    answer: &mut v1::InquireResponse,
+) -> Result<(), DaemonError> {
     if member.replica().applied_index < index {
         member.refresh().await?;
     }
@@ -179,6 +185,7 @@ async fn catch_up(member: &Member, index: LogIndex, answer: &mut v1::InquireResp
     answer.index = report.index.0;
     let host_failures = report.failures.iter().filter(|failure| failure.scope == Scope::Node);
     answer.problems.extend(host_failures.map(ToString::to_string));
+    dns::extra_hosts::learn(&daemon.names, member).await;
     answer.problems.extend(member.outbound.settle().await.err().map(|error| error.to_string()));
 
     let lacks_rules = member.reconciler.status().borrow().facts.unpoliced.is_some();

@@ -10,6 +10,7 @@
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `restricted`: outside names of a container under egress rules
 //! - `servers`, `upstream`: the name servers of such a container, and the queries to them
+//! - `extra_hosts`: the option `--add-host` of such a container
 //! - `seals`: keeps the queries of such a container from Docker's resolver
 //! - `rounds`: lets the start of a container wait for its names
 //! - `transport`: messages on UDP and TCP
@@ -19,6 +20,7 @@ mod answer;
 pub(crate) mod caught;
 pub(crate) mod client;
 mod counts;
+pub(crate) mod extra_hosts;
 mod forwarder;
 pub(crate) mod host;
 mod lookup;
@@ -96,6 +98,9 @@ pub(crate) trait EngineFiles: Debug + Send + Sync {
     /// Returns the servers from the option `--dns` of the container, or else of the engine; `None` if unreadable.
     fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>>;
 
+    /// Returns the values of the container's option `--add-host`; `None` if unreadable.
+    fn extra_hosts(&self, container: &str) -> Option<Vec<String>>;
+
     /// Returns the container's addresses on the network with this name.
     fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr>;
 }
@@ -110,6 +115,7 @@ pub(crate) struct Resolver {
     /// True if the engine has started since the latest check. Docker's resolvers then have new ports.
     has_new_ports: AtomicBool,
     catches: caught::Catches,
+    extra_hosts: extra_hosts::ExtraHosts,
     /// Rounds of [`run`].
     rounds: Rounds,
     /// Reasons why Docker's resolver is open despite enforced egress rules.
@@ -198,8 +204,13 @@ pub(crate) fn with_facts<R>(member: &Member, read: impl FnOnce(OwnFacts<'_>, &BT
 
 /// Gives all names back to Docker at once. Call this after the member has stopped.
 pub(crate) fn give_back() {
-    Program::unpin_others(std::iter::empty());
+    give_back_unsealed();
     Seal::lift_others(std::iter::empty());
+}
+
+/// Like [`give_back`], but Docker's resolver stays closed in the containers under enforced egress rules.
+pub(crate) fn give_back_unsealed() {
+    Program::unpin_others(std::iter::empty());
 }
 
 /// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
@@ -233,7 +244,9 @@ pub(crate) async fn run(member: Arc<Member>, names: Arc<Resolver>, task: Task) {
         checks: 0,
     };
 
-    member.unless_stopped(async { tokio::join!(names.keep_recent(&member), served.keep_up(task)) }).await;
+    let work =
+        async { tokio::join!(names.keep_recent(&member), served.keep_up(task), extra_hosts::follow(&names, &member)) };
+    member.unless_stopped(work).await;
 
     // Queries wait for the next member, which may be in another process.
     served.renew();
@@ -351,6 +364,7 @@ impl ServedContainers {
             for (netns, container) in &mut self.containers {
                 container.set_sealed(self.seals.has(netns)).await;
             }
+            self.seals.report(&member, &names, |netns| self.containers.get(netns)?.detour_error());
             task.end(self.problem());
             callers.release();
 

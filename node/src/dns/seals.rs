@@ -2,7 +2,9 @@
 //! host's namespace, where no filter sees the query.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
 use std::path::Path;
+use std::sync::atomic::Ordering;
 
 use futures::future::join_all;
 use pontoon_rules::diagnosis::warnings::Code;
@@ -10,11 +12,14 @@ use pontoon_rules::features::dns::restricted::enforcing;
 use pontoon_store::model::id::{EndpointId, NetworkId};
 
 use super::{Resolver, in_namespace};
-use crate::kernel::Seal;
+use crate::kernel::{Detour, Seal};
 use crate::member::Member;
 
 /// Remedy for a namespace without its seal.
 pub(super) const CURE: &str = "make /run/pontoon-bpf writable, and run pontoon doctor to check the kernel";
+/// Warning for a kernel that supports no [`Detour`].
+const OLD_KERNEL: &str = "on this kernel, a container of Docker with NET_ADMIN can look up names without an egress rule; \
+                          use Linux 5.12 or later";
 
 /// The seals of a member. They stay in the kernel when the value is dropped.
 #[derive(Default)]
@@ -35,10 +40,12 @@ pub(super) struct Seals {
 impl Seals {
     /// Follows the view, and lifts the unwanted seals. `clients`: the endpoints with their namespaces, sorted.
     pub(super) fn follow(&mut self, member: &Member, clients: &[(EndpointId, String)]) {
+        // During a rejoin, the view lacks running containers.
+        let is_rejoining = member.local_endpoints.services.is_rejoining.load(Ordering::Relaxed);
         let (view, ended) = member.view_with_ended();
         self.networks = enforcing(&view);
         self.wanted.clear();
-        self.is_complete = true;
+        self.is_complete = !is_rejoining;
 
         if !self.networks.is_empty() {
             let enforced = view.endpoints_of_node(member.node()).filter(|own| self.networks.contains(&own.network));
@@ -52,10 +59,12 @@ impl Seals {
         drop((view, ended));
 
         let wanted: BTreeSet<_> = self.wanted.values().collect();
-        self.present.extract_if(.., |netns, _| !wanted.contains(netns)).for_each(|(_, seal)| seal.lift());
+        self.present
+            .extract_if(.., |netns, _| !is_rejoining && !wanted.contains(netns))
+            .for_each(|(_, seal)| seal.lift());
     }
 
-    /// Seals the wanted namespaces that exist, and publishes the failures.
+    /// Seals the wanted namespaces that exist, and records the failures.
     pub(super) async fn add_missing(&mut self, member: &Member, names: &Resolver) {
         let mut missing: BTreeSet<String> = self.wanted.values().cloned().collect();
         missing.retain(|netns| !self.present.contains_key(netns));
@@ -81,8 +90,33 @@ impl Seals {
             }
         }
 
-        member.warnings.set_texts(Code::EgressNames, failures.values().map(|failure| format!("{failure}; {CURE}")));
         *names.unsealed.lock() = failures;
+    }
+
+    /// Shows the missing seals and detours in the status. `detour_error` takes the path of a namespace.
+    pub(super) fn report<'a>(
+        &self,
+        member: &Member,
+        names: &Resolver,
+        detour_error: impl Fn(&str) -> Option<&'a io::Error>,
+    ) {
+        let mut failures: BTreeSet<_> = names.unsealed.lock().values().map(|why| format!("{why}; {CURE}")).collect();
+        let mut is_kernel_old = false;
+
+        for (id, error) in self.wanted.iter().filter_map(|(id, netns)| Some((id, detour_error(netns)?))) {
+            if Detour::is_unsupported(error) {
+                is_kernel_old = true;
+            } else if let Some(endpoint) = member.view().endpoints.get(id) {
+                failures.insert(format!(
+                    "with NET_ADMIN, container {} can look up names without a rule, because pontoond cannot add the table \
+                     inet pontoon_names there: {error}; restart the container, and run pontoon doctor to check the kernel",
+                    endpoint.name
+                ));
+            }
+        }
+
+        member.warnings.set_texts(Code::EgressNames, failures);
+        member.warnings.set_texts(Code::EgressOldKernel, is_kernel_old.then(|| OLD_KERNEL.to_owned()));
     }
 
     /// Returns whether this member has sealed a namespace.

@@ -14,7 +14,6 @@ use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
-use tracing::warn;
 
 use super::Resolver;
 use super::answer::{Query, Reaction, Transport, answer, answer_addresses, failure, for_addresses, is_of_engine, read};
@@ -95,12 +94,15 @@ impl ServedContainer {
     pub(super) async fn set_sealed(&mut self, is_sealed: bool) {
         if !is_sealed {
             self.detour = None;
-        } else if self.detour.is_none() {
+        } else if self.detour.is_none() || self.detour_error().is_some_and(|error| !Detour::is_unsupported(error)) {
             let resolver = self.dns.resolver.clone();
-            let detour = spawn_blocking(move || resolver.detour()).await.map_err(io::Error::other).flatten();
-            let failed = |error: &io::Error| warn!(%error, "a container with NET_ADMIN could reach Docker's resolver");
-            self.detour = Some(detour.inspect_err(failed));
+            self.detour = Some(spawn_blocking(move || resolver.detour()).await.map_err(io::Error::other).flatten());
         }
+    }
+
+    /// Returns the reason why a sealed container has no detour.
+    pub(super) fn detour_error(&self) -> Option<&io::Error> {
+        self.detour.as_ref()?.as_ref().err()
     }
 
     /// Returns a weak handle for checking that the container still exists.

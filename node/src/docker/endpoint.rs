@@ -165,6 +165,7 @@ async fn restrict(
     }
 
     member.outbound.admit(endpoint).await?;
+    dns::extra_hosts::learn(&daemon.names, member).await;
     dns::wait_restricted(&daemon.names, member, endpoint).await
 }
 

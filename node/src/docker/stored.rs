@@ -110,6 +110,10 @@ impl EngineFiles for StoredEngine {
         Some(if own.is_empty() { self.default_servers() } else { own })
     }
 
+    fn extra_hosts(&self, container: &str) -> Option<Vec<String>> {
+        Some(Vec::deserialize(&self.container_file(container, "hostconfig.json")?["ExtraHosts"]).unwrap_or_default())
+    }
+
     fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr> {
         let stored = self.container_file(container, "config.v2.json").unwrap_or_default();
         let settings = &stored["NetworkSettings"]["Networks"][network];

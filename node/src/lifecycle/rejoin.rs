@@ -95,7 +95,7 @@ pub(super) async fn depart(
     if let Some(linux) = member.stop().await {
         clean_up(linux).await;
     }
-    dns::give_back();
+    dns::give_back_unsealed();
     daemon.engine.observed.lock().take();
 
     info!(cluster = %member.cluster(), "leaving the cluster from before a recovery");

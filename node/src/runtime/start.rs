@@ -167,5 +167,6 @@ async fn connect(starting: &Starting<'_>, endpoint: &Endpoint) -> Result<(), Dae
     attach::made(member, endpoint, &report)?;
 
     starting.announce(endpoint).await?;
+    dns::extra_hosts::learn(&daemon.names, member).await;
     dns::wait_served(&daemon.names, endpoint).await
 }

@@ -2,6 +2,7 @@
 
 use std::io::ErrorKind;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
+use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -168,12 +169,18 @@ fn restart_engine(cluster: &mut Cluster, host: usize) -> Result<()> {
     cluster.engine_mut(host).start()
 }
 
-fn stays_closed(cluster: &mut Cluster, host: usize) -> Result<()> {
+/// Starts a name server on [`STUB`], as the only server of a host.
+fn serve_on_loopback(cluster: &Cluster, host: usize) -> Result<Resolver> {
     let server = Resolver::start(&cluster.hosts()[host].netns, STUB)?;
     // The daemon and the engine have different root folders.
     cluster.engine(host).set_name_servers(&[STUB])?;
     let write = format!("echo nameserver {STUB} >/run/lab/resolv.conf");
     ensure!(cluster.engine(host).command("sh").args(["-c", &write]).status()?.success());
+    Ok(server)
+}
+
+fn stays_closed(cluster: &mut Cluster, host: usize) -> Result<()> {
+    let server = serve_on_loopback(cluster, host)?;
     cluster.engine_mut(host).args_mut().push("--live-restore".to_owned());
     restart_engine(cluster, host)?;
 
@@ -215,6 +222,14 @@ fn stays_closed(cluster: &mut Cluster, host: usize) -> Result<()> {
     other.run("policy mode shop enforce --egress").map(drop)
 }
 
+/// Checks whether the status of the first host fails with this text.
+fn status_fails(cluster: &Cluster, text: &str, expected: bool) -> Result<()> {
+    let verdict = &cluster.status(0)?["verdict"];
+    let fails = verdict["level"] == "failure" && verdict.to_string().contains(text);
+    ensure!(fails == expected, "{verdict}");
+    Ok(())
+}
+
 #[test]
 fn a_host_without_seals_fails_and_refuses_containers_of_the_newest_engine_before_release() -> Result<()> {
     with_far_side(&[EngineKind::NEWEST], |cluster, _| {
@@ -227,12 +242,7 @@ fn a_host_without_seals_fails_and_refuses_containers_of_the_newest_engine_before
             ensure!(status.success());
             Ok(())
         };
-        let is_reported = |expected: bool| {
-            let verdict = &cluster.status(0)?["verdict"];
-            let fails = verdict["level"] == "failure" && verdict.to_string().contains("names of container api");
-            ensure!(fails == expected, "{verdict}");
-            Ok(())
-        };
+        let is_reported = |expected| status_fails(cluster, "names of container api", expected);
 
         remount("ro")?;
         cluster.cli(0).run("policy mode shop enforce --egress")?;
@@ -365,5 +375,90 @@ fn caught_queries_follow_the_same_rules_before_release() -> Result<()> {
         ensure!(!dropped(cluster)?.contains(&OUTSIDE.to_string()), "{:?}", dropped(cluster)?);
         cluster.cli(0).run("policy mode shop enforce --egress")?;
         is_refused(&far, &api, ANSWERED.into(), 443)
+    })
+}
+
+#[test]
+fn a_host_entry_of_the_engine_counts_as_an_answer_before_release() -> Result<()> {
+    on_hosts(1, &[Software::PODMAN], |cluster| {
+        let far = FarSide::start(cluster)?;
+        create_network(cluster, "shop", "")?;
+        let [legacy, unruled, forged] = [60, 61, 62].map(|last| public(last, false));
+        let rule = "legacy.example.com:80";
+        let options = format!("--net shop --add-host Legacy.example.com:{legacy} --add-host old.example.com:{unruled}");
+
+        for (name, engine) in [("docker", &**cluster.engine(0)), ("podman", cluster.podman(1))] {
+            let netns = start(engine, name, &options, rule)?;
+            engine.docker_args(&[
+                "exec",
+                name,
+                "sh",
+                "-c",
+                &format!("echo {forged} legacy.example.com >>/etc/hosts"),
+            ])?;
+
+            for _ in 0..2 {
+                cluster.cli(0).run("policy mode shop off --egress")?;
+                cluster.cli(0).run("policy mode shop enforce --egress")?;
+                tcp(&netns, legacy, 80).context(name)?;
+            }
+            for (address, port) in [(legacy, 443), (unruled, 80), (forged, 80)] {
+                is_refused(&far, &netns, address, port)?;
+            }
+
+            let why = cluster.cli(0).run(&format!("why {name} legacy.example.com:80"))?.to_string();
+            ensure!(why.contains("allows 80/tcp to legacy.example.com") && !why.contains("itself looks"), "{why}");
+        }
+
+        let late = start(cluster.podman(1), "late", &options, rule)?;
+        wait_for("podman's report", SOON, || tcp(&late, legacy, 80))?;
+
+        let job = format!("run --rm {options} --label pontoon.allow-out={rule} {IMAGE}");
+        cluster.engine(0).docker(&format!("{job} nc legacy.example.com 80 -e true")).map(drop)
+    })
+}
+
+#[test]
+fn no_name_leaves_during_a_rejoin_before_release() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST; 2], |cluster, _| {
+        create_network(cluster, "shop", ENFORCE)?;
+        let server = serve_on_loopback(cluster, 0)?;
+        let client = DnsClient::in_netns(start(cluster.engine(0), "api", "--net shop", RULES)?, SILENCE)?;
+        let flood = DnsClient::in_netns(cluster.engine(0).netns("api")?, Duration::from_millis(5))?;
+        cluster.wait_same_state()?;
+
+        cluster.daemon(0).kill9()?;
+        let done = wait_for("the recovery", SOON, || cluster.cli(1).run("recover --force"))?;
+        cluster.daemon(0).up()?;
+
+        let token = done["join_token"].as_str().context("no token")?;
+        let mut join = cluster.cli(0).command(&format!("join {token}"))?.stdout(Stdio::null()).spawn()?;
+        while join.try_wait()?.is_none() {
+            // Only the server judges this query.
+            let _ = flood.query(REFUSED_NAME, RecordType::A);
+        }
+        ensure!(join.wait()?.success());
+
+        wait_for("names", SOON, || client.addresses(PAY_NAME)?.pop().context("no address"))?;
+        let leaks = server.queries().iter().filter(|name| *name == REFUSED_NAME).count();
+        ensure!(leaks == 0, "{leaks} queries have left");
+
+        cluster.cli(0).run("policy mode shop off --egress")?;
+        wait_for("the control", SOON, || client.addresses(REFUSED_NAME)?.pop().context("no address")).map(drop)
+    })
+}
+
+#[test]
+fn the_status_fails_while_a_seal_lacks_its_table_before_release() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        create_network(cluster, "shop", "")?;
+        let api = start(cluster.engine(0), "api", "--net shop", RULES)?;
+
+        api.run("nft", &["add table inet pontoon_names"])?;
+        cluster.cli(0).run("policy mode shop enforce --egress")?;
+        wait_for("the problem", SOON, || status_fails(cluster, "container api can look up", true))?;
+
+        api.run("nft", &["delete table inet pontoon_names"])?;
+        wait_for("the repair", SOON, || status_fails(cluster, "container api can look up", false))
     })
 }

@@ -36,6 +36,8 @@ pub struct ContainerRecord {
     pub image: String,
     /// Name servers that the user has chosen.
     pub name_servers: Vec<String>,
+    /// Values of the option `--add-host`.
+    pub extra_hosts: Vec<String>,
     /// Path of the container's resolv.conf on the host; empty if unknown.
     pub resolv_conf: String,
     /// True if the engine is stopping the container.

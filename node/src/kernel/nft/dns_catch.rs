@@ -12,7 +12,7 @@
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
-use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_APPEND, NLM_F_CREATE};
+use netlink_packet_core::{DefaultNla, Emitable, NLA_F_NESTED, NLM_F_APPEND, NLM_F_CREATE, NLM_F_EXCL};
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackMessage, ConntrackMessageType};
 use netlink_packet_netfilter::nftables::NfTablesMessage;
@@ -155,13 +155,23 @@ impl Detour {
             constant(libc::NFT_REG_1, &to.octets()),
             set_destination(),
         ];
-        let table = change(libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, vec![number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)]);
+        // Without `NLM_F_EXCL`, an existing table would cause the same error as an old kernel.
+        let table = change(
+            libc::NFT_MSG_NEWTABLE,
+            NLM_F_CREATE | NLM_F_EXCL,
+            vec![number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)],
+        );
         // Among chains of one priority, the oldest runs last.
         let last_chain = chain(DETOUR, "filter", libc::NF_INET_LOCAL_IN, i32::MAX);
 
         let mut socket = Netfilter::open()?;
         commit(&mut socket, &[table, last_chain, rule(DETOUR, &readdress)])?;
         Ok(Self(Some(socket)))
+    }
+
+    /// Returns whether an error of the creation means that the kernel is too old.
+    pub(crate) fn is_unsupported(error: &io::Error) -> bool {
+        matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP))
     }
 }
 

@@ -113,6 +113,8 @@ pub struct PodmanContainer {
 pub(super) struct RunHostConfig {
     #[serde(deserialize_with = "nullable")]
     pub(super) dns: Vec<String>,
+    #[serde(deserialize_with = "nullable")]
+    pub(super) extra_hosts: Vec<String>,
 }
 
 #[derive(Debug, Default, Deserialize)]

@@ -59,6 +59,7 @@ impl PodmanInspection {
             ContainerRecord::new(self.container.labels().clone(), self.container.image_name.clone(), image);
         record.add_labels(known.given.clone());
         record.name_servers.clone_from(&self.container.host_config.dns);
+        record.extra_hosts.clone_from(&self.container.host_config.extra_hosts);
         if self.container.has_data() {
             volumes::add_mark(&mut record.labels);
         }
