@@ -199,3 +199,17 @@ fn a_host_that_rejoins_loses_no_egress_rule_in_silence() {
     set_mode(&mut new, &network, PolicyMode::Audit);
     assert!(rejoin::successor(&enforced, &new.state).unwrap_err().contains("egress rules"));
 }
+
+#[test]
+fn nat64_leads_to_the_zone_of_its_ipv4_address() {
+    let surroundings = Surroundings::new(&State::default(), [].into(), vec!["203.0.113.0/24".parse().unwrap()]);
+
+    for (ipv4, zone) in [
+        ("10.77.0.5", Zone::Private),
+        ("203.0.113.9", Zone::Private),
+        ("169.254.0.1", Zone::Reserved),
+        ("198.51.100.1", Zone::Internet),
+    ] {
+        assert_eq!(surroundings.zone(format!("64:ff9b::{ipv4}").parse().unwrap()), zone, "{ipv4}");
+    }
+}

@@ -1,11 +1,14 @@
 //! The meaning of the targets `host` and `internet` on one host.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv6Addr};
 use std::sync::LazyLock;
 
 use ipnet::IpNet;
 use pontoon_model::state::State;
+
+/// Prefix of 96 bits behind which NAT64 carries an address of IPv4 (RFC 6052, section 2.1).
+const NAT64: Ipv6Addr = Ipv6Addr::new(0x64, 0xff9b, 0, 0, 0, 0, 0, 0);
 
 /// Addresses that only a rule with an address opens, and no name.
 static RESERVED: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
@@ -43,7 +46,16 @@ static PRIVATE: LazyLock<Vec<IpNet>> = LazyLock::new(|| {
 });
 
 fn prefixes(texts: &[&str]) -> Vec<IpNet> {
-    texts.iter().map(|text| text.parse().expect("a test parses the constant prefixes")).collect()
+    let parsed = texts.iter().map(|text| text.parse().expect("a test parses the constant prefixes"));
+    parsed.flat_map(with_nat64).collect()
+}
+
+/// Returns a prefix, and for IPv4 also the prefix of IPv6 that leads there through NAT64.
+fn with_nat64(prefix: IpNet) -> Vec<IpNet> {
+    let IpNet::V4(ipv4) = prefix else { return vec![prefix] };
+
+    let first = Ipv6Addr::from(NAT64.to_bits() | u128::from(ipv4.network().to_bits()));
+    vec![prefix, IpNet::new_assert(first.into(), 96 + ipv4.prefix_len())]
 }
 
 /// Kind of a destination. Each address has exactly one.
@@ -79,7 +91,7 @@ impl Surroundings {
 
         // A new private subnet changes nothing, and must cause no work in the kernel.
         nearby.retain(|near| !PRIVATE.iter().chain(RESERVED.iter()).any(|fixed| fixed.contains(near)));
-        Self { host, nearby: IpNet::aggregate(&nearby) }
+        Self { host, nearby: IpNet::aggregate(&nearby.into_iter().flat_map(with_nat64).collect()) }
     }
 
     /// Returns the kind of a destination.
