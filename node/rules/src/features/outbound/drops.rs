@@ -9,6 +9,7 @@ use std::net::IpAddr;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::Endpoint;
 use pontoon_model::policy::{Peers, Target, Traffic};
+use pontoon_model::port::Protocol;
 use pontoon_model::state::State;
 use pontoon_model::time::{Timestamp, millis};
 use pontoon_proto::v1;
@@ -451,7 +452,8 @@ pub fn suggest(network: NetworkId, refusals: &v1::ListEgressDropsResponse) -> Su
             ports.insert(Traffic::Icmp);
         }
 
-        let ports: Vec<String> = with_random_range(ports).iter().map(Traffic::to_string).collect();
+        let ports = [Protocol::Tcp, Protocol::Udp].into_iter().fold(ports, with_random_range);
+        let ports: Vec<String> = ports.iter().map(Traffic::to_string).collect();
         suggestions.rules.extend(ports.chunks(Traffic::MAX_IN_RULE).map(|ports| v1::PolicyRule {
             network: network.0,
             from: vec![from.clone()],

@@ -381,15 +381,15 @@ pub fn merge_drops(drops: impl IntoIterator<Item = v1::PolicyDrop>) -> (Vec<v1::
     (merged, is_cut)
 }
 
-/// Replaces UDP ports that look random with the range from which Linux draws. A server that answers from a new socket,
-/// as after a multicast search, sends to such a port of its client. The next search has another port.
-pub(crate) fn with_random_range(mut ports: BTreeSet<Traffic>) -> BTreeSet<Traffic> {
-    const RANDOM: Traffic = Traffic::Ports(Protocol::Udp, 32_768, 60_999);
+/// Replaces ports that look random with the range from which Linux draws. A server that answers from a new socket, as
+/// after a multicast search, sends to such a port of its client. Passive FTP has such a port for each file.
+pub(crate) fn with_random_range(mut ports: BTreeSet<Traffic>, protocol: Protocol) -> BTreeSet<Traffic> {
+    let random = Traffic::Ports(protocol, 32_768, 60_999);
 
     // One port can be a server's, such as 51820 of WireGuard.
-    if ports.iter().filter(|port| RANDOM.covers(**port)).count() > 1 {
-        ports.retain(|port| !RANDOM.covers(*port));
-        ports.insert(RANDOM);
+    if ports.iter().filter(|port| random.covers(**port)).count() > 1 {
+        ports.retain(|port| !random.covers(*port));
+        ports.insert(random);
     }
     ports
 }
@@ -435,7 +435,7 @@ pub fn suggestions(policy: &Policy<'_>, drops: &[v1::PolicyDrop]) -> (Vec<v1::Po
 
     let mut rules = Vec::new();
     for (peers, ports) in missing {
-        let ports: Vec<String> = with_random_range(ports).iter().map(Traffic::to_string).collect();
+        let ports: Vec<String> = with_random_range(ports, Protocol::Udp).iter().map(Traffic::to_string).collect();
         for ports in ports.chunks(Traffic::MAX_IN_RULE) {
             rules.push(v1::PolicyRule {
                 network: policy.network.id.0,

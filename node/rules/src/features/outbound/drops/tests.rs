@@ -112,3 +112,16 @@ fn a_refusal_outlasts_a_restart_and_ends_after_a_day() {
     log.forget(&shop(), NOW + RETENTION);
     assert!(log.clients.is_empty());
 }
+
+#[test]
+fn the_data_ports_of_passive_ftp_become_a_range() {
+    let to = Destination { address: [198, 51, 100, 1].into(), zone: Zone::Internet, names: &[] };
+    let refusal = Refusal { packets: 1, last: NOW };
+    let mut log = EgressLog::default();
+    log.add_packets(
+        &client("api"),
+        &[21, 35_079, 38_569].map(|port| RefusedPackets { to, protocol: TCP, port, refusal }),
+    );
+
+    assert_eq!(suggested(&mut log), ["198.51.100.1 21/tcp,32768-60999/tcp"]);
+}
