@@ -8,6 +8,7 @@ use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 
 use super::{Hook, Stage, TracePlan, Waypoint};
 use crate::containers::labels::keys::GUEST_BRIDGES_LABEL;
+use crate::dataplane::egress::DOCKER_GATEWAY;
 use crate::dataplane::egress::enable_forwarding;
 
 /// Results of a trace, for each node that has answered.
@@ -139,6 +140,11 @@ fn isolation(evidence: String, destination: &str, interface: &str, translator: &
     let evidence = format!("{evidence}, on their way to {destination} through {interface}{}", translated(translator));
     let cure = match translator {
         "" => hidden_by(interface),
+        _ if interface == DOCKER_GATEWAY && translator.contains(" nat DOCKER (") => {
+            "without its userland proxy, Docker keeps the containers of this bridge from each other's -p: call the \
+             server by its name on a common network"
+                .to_owned()
+        }
         _ => format!("Docker publishes no such port at {destination}: remove or correct that NAT rule"),
     };
     Loss { evidence, cure, command: None }

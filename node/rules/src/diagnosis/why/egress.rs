@@ -131,7 +131,9 @@ impl<'a> RestrictedClient<'a> {
             };
         let unprobed = match present {
             Some(_) => String::new(),
-            None => format!("{address} opens when {} itself looks the name up", self.name),
+            None => {
+                format!("{address} opens when {} itself looks the name up, at the server of its resolv.conf", self.name)
+            }
         };
         Some(Ruling { step, unprobed })
     }
@@ -162,7 +164,9 @@ impl<'a> RestrictedClient<'a> {
         match zone {
             Zone::Host => ", an address of its host",
             Zone::Reserved => ", which only a rule with an address opens",
-            Zone::Private if self.rights.permits.keys().any(is_wide) => ", which is not on the internet",
+            Zone::Private if self.rights.permits.keys().any(is_wide) => {
+                ", which is not on the internet, so no wildcard opens it"
+            }
             Zone::Private | Zone::Internet => "",
         }
     }
@@ -212,7 +216,10 @@ mod tests {
         let mut addresses = [called("192.168.1.2", Zone::Private), called("198.51.100.1", Zone::Internet)];
         let answer = judge(PolicyMode::Enforce, "a.example.org", &addresses);
         assert_eq!(answer.step.unwrap().evidence, "the label pontoon.allow-out allows 443/tcp to *.example.org");
-        assert_eq!(answer.unprobed, "198.51.100.1 opens when api itself looks the name up");
+        assert_eq!(
+            answer.unprobed,
+            "198.51.100.1 opens when api itself looks the name up, at the server of its resolv.conf"
+        );
 
         addresses[1].names.push("a.example.org".to_owned());
         let answer = judge(PolicyMode::Enforce, "", &addresses);
