@@ -3,6 +3,7 @@
 mod closed;
 mod commands;
 mod diagnosis;
+mod implied;
 mod jobs;
 mod model;
 mod names;

@@ -5,15 +5,13 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, OnceLock};
 
 use hickory_proto::op::ResponseCode;
-use hickory_proto::rr::DNSClass;
-use parking_lot::Mutex;
-use pontoon_rules::features::dns::restricted::{AliasTargets, UpstreamServer, servers};
-use pontoon_rules::features::outbound::rights::Rights;
+use hickory_proto::rr::{DNSClass, Name};
+use pontoon_rules::features::dns::restricted::{UpstreamServer, servers};
+use pontoon_rules::features::outbound::rights::{Destination, Rights};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::policy::{PolicyMode, Target};
 use socket2::{Domain, SockFilter, Socket, Type};
 use tokio::task::spawn_blocking;
-use tokio::time::Instant;
 
 use super::answer::{Query, Reaction, Transport, refusal, server_failure};
 use super::client;
@@ -54,14 +52,11 @@ pub(super) struct OutsideNames {
     open_inside: OpenInside,
     /// Servers that the user has chosen. They stay while the container runs.
     chosen: OnceLock<Vec<IpAddr>>,
-    aliases: Mutex<AliasTargets>,
-    /// Origin of the times in `aliases`.
-    created: Instant,
 }
 
 impl OutsideNames {
     pub(super) fn new(lookups: Arc<Lookups>, open_inside: OpenInside) -> Self {
-        Self { lookups, open_inside, chosen: OnceLock::new(), aliases: Mutex::default(), created: Instant::now() }
+        Self { lookups, open_inside, chosen: OnceLock::new() }
     }
 
     /// Returns the response. `None`, only in an audit: the query takes its usual way, and opens nothing.
@@ -69,9 +64,9 @@ impl OutsideNames {
         let OutsideQuery { message, query, transport, rights, called } = asked;
         let is_enforced = rights.mode == PolicyMode::Enforce;
         let name = name_text(query.message.queries[0].name());
-        let allowed = self.allowed_as(query, &name, rights);
-
         let endpoint = self.lookups.with_endpoints(|_, own| own.iter().find(|own| own.is_up()).map(|own| own.id));
+        let allowed = self.allowed_as(endpoint, query, &name, rights).await;
+
         let endpoint = endpoint.filter(|_| !client::is_own(message));
         if is_enforced && allowed.is_empty() {
             if let Some(endpoint) = endpoint {
@@ -105,17 +100,43 @@ impl OutsideNames {
 
     /// Returns the allowed names that a query stands for: its own name, and the names whose aliases lead there. The type
     /// has no influence, because musl forgets the addresses of one family after "no such name" for the other family.
-    fn allowed_as(&self, query: &Query, name: &str, rights: &Rights) -> Vec<String> {
+    async fn allowed_as(
+        &self,
+        endpoint: Option<EndpointId>,
+        query: &Query,
+        name: &str,
+        rights: &Rights,
+    ) -> Vec<String> {
         // A server may end a name at an unusual byte, and then ask a domain without a rule.
         let is_unusual = name.contains('\\') || query.message.queries[0].query_class() != DNSClass::IN;
         if is_unusual && !rights.permits.contains_key(&Target::Internet) {
             return Vec::new();
         }
 
-        let mut names = self.aliases.lock().origins(name, self.created.elapsed());
-        names.push(name.to_owned());
+        let mut names = match endpoint {
+            Some(endpoint) => self.lookups.member.outbound.origins_of(endpoint, name).await,
+            None => Vec::new(),
+        };
         names.retain(|name| rights.allows_name(name));
+
+        if rights.allows_name(name) || endpoint.is_some_and(|endpoint| self.names_open_address(endpoint, query, rights))
+        {
+            names.push(name.to_owned());
+        }
         names
+    }
+
+    /// Returns whether a query has the reverse name of an address that the container may call.
+    fn names_open_address(&self, endpoint: EndpointId, query: &Query, rights: &Rights) -> bool {
+        let name = query.message.queries[0].name();
+        let Ok(address) = name.parse_arpa_name().map(|prefix| prefix.addr()) else { return false };
+
+        let outbound = &self.lookups.member.outbound;
+        let names = outbound.names_of(endpoint, address);
+        let to = Destination { address, zone: outbound.surroundings().zone(address), names: &names };
+
+        // Any other spelling of the address could carry data.
+        Name::from(address) == *name && rights.rules_at(to).next().is_some()
     }
 
     /// Returns the servers to ask. In an audit, there are none if other servers would answer without the audit.
@@ -166,13 +187,10 @@ impl OutsideNames {
 
     /// Opens the addresses of a chain, as the answer for each of these names.
     async fn learn(&self, endpoint: EndpointId, names: &[String], chain: &AliasChain) -> Result<(), DaemonError> {
+        let outbound = &self.lookups.member.outbound;
         for name in names {
-            for target in &chain.targets {
-                self.aliases.lock().add(name, target, chain.ttl, self.created.elapsed());
-            }
-            if !chain.addresses.is_empty() {
-                self.lookups.member.outbound.learn(endpoint, name, &chain.addresses, chain.ttl).await?;
-            }
+            outbound.learn_aliases(endpoint, name, &chain.targets, chain.ttl).await?;
+            outbound.learn(endpoint, name, &chain.addresses, chain.ttl).await?;
         }
         Ok(())
     }

@@ -25,6 +25,7 @@ use parking_lot::Mutex;
 use pontoon_rules::containers::seen::Observation;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
+use pontoon_rules::features::outbound::aliases::Alias;
 use pontoon_rules::features::outbound::learned::Received;
 use pontoon_rules::features::outbound::ports::{Problem, SeenPort, Sender, has_restricted};
 use pontoon_rules::features::outbound::rights::{Rights, mode_of};
@@ -39,7 +40,7 @@ use tokio::sync::{Notify, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
-use self::files::{AnswerFile, Saved};
+use self::files::{AnswerFile, Record, Saved};
 use self::known::Known;
 use self::pass::{Extent, Progress};
 use super::Member;
@@ -142,14 +143,47 @@ impl Outbound {
         addresses: &[IpAddr],
         ttl: Duration,
     ) -> Result<(), DaemonError> {
-        let is_known = self.known.lock().container(endpoint).is_some();
-        if !is_known {
-            self.wait_until_ready().await;
-            self.pass(Extent::Ports).await?;
+        let now = wall_clock();
+        let received = addresses.iter().map(|address| Received::new(name, *address, ttl, now));
+        self.record(endpoint, received.map(Record::Address).collect()).await
+    }
+
+    /// Records the targets of the aliases in the answer for a name.
+    pub(crate) async fn learn_aliases(
+        self: &Arc<Self>,
+        endpoint: EndpointId,
+        name: &str,
+        targets: &[String],
+        ttl: Duration,
+    ) -> Result<(), DaemonError> {
+        let aliases = targets.iter().map(|target| Alias::new(name, target, ttl, wall_clock()));
+        self.record(endpoint, aliases.map(Record::Alias).collect()).await
+    }
+
+    /// Returns the names whose aliases have led a container to a target.
+    pub(crate) async fn origins_of(self: &Arc<Self>, endpoint: EndpointId, target: &str) -> Vec<String> {
+        // After a failure, only the names of the rules resolve.
+        let _ = self.wait_known(endpoint).await;
+
+        let known = self.known.lock();
+        known.container(endpoint).map(|known| known.aliases.origins(target, wall_clock())).unwrap_or_default()
+    }
+
+    /// Makes a pass if the latest one lacks a container, as after a start of the container or of the daemon.
+    async fn wait_known(self: &Arc<Self>, endpoint: EndpointId) -> Result<(), DaemonError> {
+        if self.known.lock().container(endpoint).is_some() {
+            return Ok(());
         }
 
-        let now = wall_clock();
-        let answer: Vec<Received> = addresses.iter().map(|address| Received::new(name, *address, ttl, now)).collect();
+        self.wait_until_ready().await;
+        self.pass(Extent::Ports).await
+    }
+
+    async fn record(self: &Arc<Self>, endpoint: EndpointId, answer: Vec<Record>) -> Result<(), DaemonError> {
+        if answer.is_empty() {
+            return Ok(());
+        }
+        self.wait_known(endpoint).await?;
 
         // The write takes less time than the way to another thread. Only the wait for a pass needs that thread.
         if let Some(mut writer) = self.writer.try_lock() {
@@ -162,7 +196,7 @@ impl Outbound {
         &self,
         writer: Option<&mut Writer>,
         endpoint: EndpointId,
-        answer: Vec<Received>,
+        answer: Vec<Record>,
     ) -> Result<(), DaemonError> {
         // The container may have ended, or have lost its mode, since the query.
         let Some(writer) = writer else { return Ok(()) };

@@ -5,8 +5,10 @@
 //! - `table`: rules and elements of the kernel's filter
 //! - `ports`: the ports of the gateway bridges that the filter binds or holds
 //! - `learned`: the addresses that a container has received for names
+//! - `aliases`: the names to which these answers have led
 //! - `drops`: refusals by name, and the rules that would allow them
 
+pub mod aliases;
 pub mod drops;
 pub mod learned;
 pub mod ports;

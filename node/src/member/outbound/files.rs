@@ -6,6 +6,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use pontoon_rules::features::outbound::aliases::Alias;
 use pontoon_rules::features::outbound::learned::{MAX_ADDRESSES, Received};
 use pontoon_rules::features::outbound::ports::{Bindings, Editions};
 use pontoon_store::model::id::ClusterId;
@@ -17,8 +18,15 @@ use crate::error::{DaemonError, ErrorKind};
 const PORTS: &str = "ports.json";
 const ANSWERS: &str = "answers.jsonl";
 
-/// Received addresses by the key of their container, the oldest first.
-pub(super) type Answers = BTreeMap<String, Vec<Received>>;
+/// A part of the answer for a name.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Record {
+    Address(Received),
+    Alias(Alias),
+}
+
+/// Received records by the key of their container, the oldest first.
+pub(super) type Answers = BTreeMap<String, Vec<Record>>;
 
 /// Content of the file of the ports.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -69,13 +77,13 @@ fn failed(action: &str, folder: &Path, error: &io::Error) -> DaemonError {
     DaemonError::new(ErrorKind::DataDir, message, "free some space on that disk, or repair the disk")
 }
 
-/// The file of the received addresses, with a line for each answer that had news.
+/// The file of the received records, with a line for each answer that had news.
 #[derive(Debug)]
 pub(super) struct AnswerFile {
     folder: PathBuf,
     /// `None` before the first rewrite, and after a failure.
     file: Option<File>,
-    /// Number of addresses until the next rewrite.
+    /// Number of records until the next rewrite.
     room: usize,
 }
 
@@ -89,13 +97,13 @@ impl AnswerFile {
         let lines = bytes.split(|byte| *byte == b'\n');
 
         let mut answers = Answers::new();
-        for (container, received) in lines.flat_map(serde_json::from_slice::<(String, Vec<Received>)>) {
+        for (container, received) in lines.flat_map(serde_json::from_slice::<(String, Vec<Record>)>) {
             answers.entry(container).or_default().extend(received);
         }
         answers
     }
 
-    pub(super) fn append(&mut self, container: &str, news: &[Received]) {
+    pub(super) fn append(&mut self, container: &str, news: &[Record]) {
         if news.is_empty() {
             return;
         }
@@ -122,7 +130,7 @@ impl AnswerFile {
     }
 }
 
-fn line(container: &str, received: &[Received]) -> Vec<u8> {
+fn line(container: &str, received: &[Record]) -> Vec<u8> {
     let mut line = serde_json::to_vec(&(container, received)).expect("texts and numbers have a form in JSON");
     line.push(b'\n');
     line

@@ -1,12 +1,14 @@
 //! The result of the latest pass, and the addresses that the containers have received. No call here blocks.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::features::outbound::aliases::Aliases;
 use pontoon_rules::features::outbound::drops::Client;
-use pontoon_rules::features::outbound::learned::{Learned, Received};
+use pontoon_rules::features::outbound::learned::Learned;
 use pontoon_rules::features::outbound::ports::{Editions, PortPlan, Problem, ProblemKind, Restricted, WayOut};
 use pontoon_rules::features::outbound::rights::{Rights, identity_of, mode_of};
 use pontoon_rules::features::outbound::surroundings::Surroundings;
@@ -18,6 +20,7 @@ use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::state::State;
 
+use super::files::Record;
 use crate::error::DaemonError;
 
 /// Time for which the status shows that the limit has closed an address.
@@ -53,9 +56,34 @@ pub(super) struct KnownContainer {
     /// The container in the log of the refusals. Its last refusals arrive after its labels are gone.
     pub(super) client: Client,
     pub(super) learned: Learned,
+    pub(super) aliases: Aliases,
     /// Latest moment at which the limit closed an address.
     pub(super) overflowed: Option<Instant>,
     pub(super) ways_out: Vec<WayOut>,
+}
+
+impl KnownContainer {
+    /// Adds a record, and the addresses that it concerns to `touched`. Returns whether the file needs the record.
+    pub(super) fn add(&mut self, record: &Record, touched: &mut Vec<IpAddr>) -> bool {
+        let received = match record {
+            Record::Alias(alias) => return self.aliases.add(alias),
+            Record::Address(received) => received,
+        };
+
+        let added = self.learned.add(received.clone());
+        touched.push(received.address);
+        if let Some(displaced) = added.displaced {
+            touched.push(displaced);
+            self.overflowed = Some(Instant::now());
+        }
+        added.is_news
+    }
+
+    /// Returns the records for the next daemon.
+    pub(super) fn records(&self) -> Vec<Record> {
+        let addresses = self.learned.saved().into_iter().map(Record::Address);
+        addresses.chain(self.aliases.saved().map(Record::Alias)).collect()
+    }
 }
 
 /// The state that requests read.
@@ -77,7 +105,7 @@ pub(super) struct Known {
 /// The effect of an answer on the file and on the kernel.
 pub(super) struct LearnedChange {
     pub(super) container: String,
-    pub(super) news: Vec<Received>,
+    pub(super) news: Vec<Record>,
     pub(super) ports: Vec<String>,
     pub(super) openings: Openings,
 }
@@ -98,22 +126,12 @@ impl Known {
     }
 
     /// Adds an answer to its container.
-    pub(super) fn learn(&mut self, endpoint: EndpointId, answer: Vec<Received>) -> Option<LearnedChange> {
+    pub(super) fn learn(&mut self, endpoint: EndpointId, answer: Vec<Record>) -> Option<LearnedChange> {
         let key = self.keys.get(&endpoint)?;
         let container = self.containers.get_mut(key)?;
 
         let mut addresses = Vec::new();
-        let mut news = Vec::new();
-        for received in answer {
-            let added = container.learned.add(received.clone());
-            addresses.push(received.address);
-            news.extend(added.is_news.then_some(received));
-
-            if let Some(displaced) = added.displaced {
-                addresses.push(displaced);
-                container.overflowed = Some(Instant::now());
-            }
-        }
+        let news = answer.into_iter().filter(|record| container.add(record, &mut addresses)).collect();
 
         let ports = self.plan.bound.iter().filter(|(_, port)| port.container == *key).map(|(name, _)| name.clone());
         let openings = addresses.into_iter().map(|address| (address, container.learned.opened_at(address))).collect();

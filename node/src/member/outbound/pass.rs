@@ -250,16 +250,15 @@ impl Outbound {
 
     fn rewrite_answers(&self, writer: Option<&mut Writer>) {
         if let Some(writer) = writer.filter(|writer| writer.answers.needs_rewrite()) {
-            let answers =
-                self.known.lock().containers.iter().map(|(key, own)| (key.clone(), own.learned.saved())).collect();
+            let answers = self.known.lock().containers.iter().map(|(key, own)| (key.clone(), own.records())).collect();
             writer.answers.rewrite(&answers);
         }
     }
 
-    /// Removes the expired addresses. Returns whether any were due.
+    /// Removes the expired addresses. Returns whether a review was due.
     fn expire(&self) -> bool {
         let now = wall_clock();
-        if !self.known.lock().containers.values().any(|container| container.learned.has_expired(now)) {
+        if !self.known.lock().containers.values().any(|container| container.learned.needs_review(now)) {
             return false;
         }
 
@@ -270,7 +269,7 @@ impl Outbound {
             let sources = plan.sources(key);
             let is_used =
                 |to| flows.as_ref().is_none_or(|flows| sources.iter().any(|from| flows.contains(&(*from, to))));
-            container.learned.expire(now, is_used);
+            container.learned.review(now, is_used);
         }
         true
     }
@@ -372,8 +371,8 @@ fn publish(known: &mut Known, progress: &mut Progress, plan: PortPlan) -> Former
         container.client.renew(clients[key].clone());
 
         container.learned.follow(&container.derived.rights, surroundings);
-        for received in inherited.remove(key).unwrap_or_default() {
-            container.learned.add(received);
+        for record in inherited.remove(key).unwrap_or_default() {
+            container.add(&record, &mut Vec::new());
         }
 
         known.keys.extend(facts.endpoints.iter().map(|endpoint| (endpoint.id, key.clone())));

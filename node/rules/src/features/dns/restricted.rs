@@ -1,8 +1,7 @@
-//! The outside names of a container under egress rules: the servers to ask, and the aliases of allowed names.
+//! The servers to ask for the outside names of a container under egress rules.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::time::Duration;
 
 use pontoon_model::id::NetworkId;
 use pontoon_model::object::Endpoint;
@@ -11,10 +10,6 @@ use pontoon_model::state::State;
 
 /// Maximum number of name servers, as in glibc and in Docker.
 const MAX_SERVERS: usize = 3;
-/// Maximum number of aliases of a container. A further alias replaces the one that ends first.
-const MAX_ALIASES: usize = 1024;
-/// Time for which an alias outlasts its record. A client needs a moment to follow a record without a time to live.
-const ALIAS_GRACE: Duration = Duration::from_secs(60);
 
 /// Returns the networks that enforce egress rules.
 pub fn enforcing(state: &State) -> BTreeSet<NetworkId> {
@@ -46,40 +41,6 @@ pub fn servers(state: &State, endpoints: &[&Endpoint], chosen: &[IpAddr], of_hos
     servers.filter(|server| server.is_inside || has_way_out).take(MAX_SERVERS).collect()
 }
 
-/// The targets of the aliases that a container has received. Times count from any fixed moment.
-#[derive(Debug, Default)]
-pub struct AliasTargets {
-    ends: BTreeMap<Alias, Duration>,
-}
-
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Alias {
-    target: String,
-    /// Name at the start of the chain.
-    origin: String,
-}
-
-impl AliasTargets {
-    /// Notes that the answer for `origin` leads to `target`.
-    pub fn add(&mut self, origin: &str, target: &str, ttl: Duration, now: Duration) {
-        self.ends.insert(Alias { target: target.to_owned(), origin: origin.to_owned() }, now + ttl + ALIAS_GRACE);
-
-        if self.ends.len() > MAX_ALIASES
-            && let Some(first) = self.ends.iter().min_by_key(|(_, end)| **end).map(|(alias, _)| alias.clone())
-        {
-            self.ends.remove(&first);
-        }
-    }
-
-    /// Returns the names that lead to a target.
-    pub fn origins(&self, target: &str, now: Duration) -> Vec<String> {
-        let first = Alias { target: target.to_owned(), origin: String::new() };
-        let aliases = self.ends.range(first..).take_while(|(alias, _)| alias.target == target);
-
-        aliases.filter(|(_, end)| now < **end).map(|(alias, _)| alias.origin.clone()).collect()
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use pontoon_model::fixtures::world::ip;
@@ -108,20 +69,5 @@ mod tests {
                 expected.into_iter().map(|address| UpstreamServer { address, is_inside: address == neighbour });
             assert_eq!(servers(&state, &[&own], &chosen, &[stub]), Vec::from_iter(expected), "{internal} {chosen:?}");
         }
-    }
-
-    #[test]
-    fn an_alias_ends_after_its_time_or_at_the_limit() {
-        let ttl = Duration::from_secs(5);
-        let mut aliases = AliasTargets::default();
-        aliases.add("a.test", "cdn.test", ttl, Duration::ZERO);
-        aliases.add("b.test", "cdn.test", ttl, ttl);
-
-        assert_eq!(aliases.origins("cdn.test", ALIAS_GRACE), ["a.test", "b.test"]);
-        assert_eq!(aliases.origins("cdn.test", ttl + ALIAS_GRACE), ["b.test"]);
-        assert!(aliases.origins("cdn", ttl).is_empty());
-
-        (1..MAX_ALIASES).for_each(|number| aliases.add("c.test", &number.to_string(), ttl, ttl));
-        assert_eq!(aliases.origins("cdn.test", ttl), ["b.test"]);
     }
 }

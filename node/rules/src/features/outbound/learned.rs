@@ -18,9 +18,13 @@ use super::surroundings::Surroundings;
 
 /// Maximum number of addresses of a container. An address counts once for each of its names.
 pub const MAX_ADDRESSES: usize = 4096;
-/// Time for which an address outlasts its TTL, or its last flow. Programs cache addresses for longer than they may.
+/// Number of the newest addresses that the limit spares, because their first flows may not exist yet.
+const SPARED: u64 = 512;
+/// Time for which an address outlasts its TTL, its last flow, and the next answer for its name. Programs cache addresses
+/// for longer than they may.
 const GRACE: Duration = Duration::from_secs(3600);
-/// Unit of the times of expiry, in milliseconds. A repeated answer within this time changes nothing.
+/// Unit of the saved times, and interval of the reviews, in milliseconds. The kernel tracks a closed connection for twice
+/// as long.
 const RESOLUTION_MS: u64 = 60_000;
 
 /// One address in the answer for a name.
@@ -30,19 +34,34 @@ pub struct Received {
     pub address: IpAddr,
     /// Name in the query.
     pub name: String,
-    /// Time of expiry, in milliseconds since 1970.
+    /// Time of the answer, in milliseconds since 1970.
+    at: u64,
+    /// Earliest expiry, in the same unit.
     until: u64,
 }
 
 impl Received {
     /// Returns an address that has arrived now.
     pub fn new(name: &str, address: IpAddr, ttl: Duration, now: Timestamp) -> Self {
-        Self { address, name: name.to_owned(), until: (now + ttl + GRACE).0.next_multiple_of(RESOLUTION_MS) }
+        Self { address, name: name.to_owned(), at: now.0, until: (now + ttl + GRACE).0.next_multiple_of(RESOLUTION_MS) }
     }
+}
+
+/// The evidence that a program needs an address, from the weakest on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Need {
+    /// A later answer for the name lacks the address.
+    Replaced,
+    /// The latest answer has the address. A program such as nginx never asks again.
+    Latest,
+    /// A flow uses the address.
+    Used,
 }
 
 #[derive(Debug, Clone)]
 struct Entry {
+    at: u64,
+    need: Need,
     until: u64,
     /// Position in the order of the answers.
     serial: u64,
@@ -52,7 +71,7 @@ struct Entry {
 /// Effect of an answer.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Added {
-    /// True if the address is new, or expires later than before.
+    /// True if the address is new, or its saved times are outdated.
     pub is_news: bool,
     /// An open address that has made room.
     pub displaced: Option<IpAddr>,
@@ -65,6 +84,10 @@ pub struct Learned {
     rights: Arc<Rights>,
     surroundings: Arc<Surroundings>,
     answers: u64,
+    /// Time of the latest review, in milliseconds since 1970.
+    reviewed: u64,
+    /// True if an answer has arrived since that review.
+    has_news: bool,
 }
 
 impl Learned {
@@ -82,32 +105,37 @@ impl Learned {
     }
 
     /// Adds an address.
-    pub fn add(&mut self, Received { address, name, until }: Received) -> Added {
+    pub fn add(&mut self, Received { address, name, at, until }: Received) -> Added {
+        self.has_news = true;
         self.answers += 1;
         let key = (address, name);
 
         if let Some(known) = self.entries.get_mut(&key) {
-            let is_news = until > known.until;
+            let is_news = until > known.until || at / RESOLUTION_MS != known.at / RESOLUTION_MS;
+            known.at = at;
+            known.need = known.need.max(Need::Latest);
             known.until = known.until.max(until);
             known.serial = self.answers;
             return Added { is_news, displaced: None };
         }
 
         let opens = self.rights.opened_by(&key.1, self.surroundings.zone(address));
-        self.entries.insert(key, Entry { until, serial: self.answers, opens });
+        self.entries.insert(key, Entry { at, need: Need::Latest, until, serial: self.answers, opens });
         Added { is_news: true, displaced: self.make_room() }
     }
 
-    /// Removes the oldest entry above the limit, and returns its address if that was open. Entries that open nothing go
-    /// first: under the target `internet`, a crawler receives any number of them.
+    /// Removes the least needed entry above the limit, and returns its address if that was open. Entries that open nothing
+    /// go first: under the target `internet`, a crawler receives any number of them.
     fn make_room(&mut self) -> Option<IpAddr> {
         if self.entries.len() <= MAX_ADDRESSES {
             return None;
         }
 
-        let oldest = self.entries.iter().min_by_key(|(_, entry)| (!entry.opens.is_empty(), entry.serial))?.0.clone();
-        let removed = self.entries.remove(&oldest)?;
-        (!removed.opens.is_empty()).then_some(oldest.0)
+        let worth =
+            |entry: &Entry| (!entry.opens.is_empty(), entry.serial + SPARED > self.answers, entry.need, entry.serial);
+        let least = self.entries.iter().min_by_key(|(_, entry)| worth(entry))?.0.clone();
+        let removed = self.entries.remove(&least)?;
+        (!removed.opens.is_empty()).then_some(least.0)
     }
 
     fn at(&self, address: IpAddr) -> impl Iterator<Item = (&String, &Entry)> {
@@ -136,19 +164,39 @@ impl Learned {
         opened
     }
 
-    /// Returns whether [`Self::expire`] has work.
-    pub fn has_expired(&self, now: Timestamp) -> bool {
-        self.entries.values().any(|entry| entry.until <= now.0)
+    /// Returns whether [`Self::review`] is due. Near the limit, each new answer counts.
+    pub fn needs_review(&self, now: Timestamp) -> bool {
+        if now.0.abs_diff(self.reviewed) >= RESOLUTION_MS {
+            return self.has_news || self.entries.values().any(|entry| entry.need != Need::Latest);
+        }
+        self.has_news && self.entries.values().filter(|entry| !entry.opens.is_empty()).count() > MAX_ADDRESSES / 4
     }
 
-    /// Removes the expired addresses, and prolongs those that a flow uses.
-    pub fn expire(&mut self, now: Timestamp, is_used: impl Fn(IpAddr) -> bool) {
-        self.entries.retain(|(address, _), entry| {
-            if entry.until <= now.0 && is_used(*address) {
-                entry.until = (now + GRACE).0;
+    /// Finds the need for each address, and removes the expired addresses without any.
+    pub fn review(&mut self, now: Timestamp, is_used: impl Fn(IpAddr) -> bool) {
+        // Each family has its own query.
+        let mut latest = BTreeMap::<_, u64>::new();
+        for ((address, name), entry) in &self.entries {
+            let at = latest.entry((name.clone(), address.is_ipv4())).or_default();
+            *at = entry.at.max(*at);
+        }
+
+        self.entries.retain(|(address, name), entry| {
+            if entry.need != Need::Replaced {
+                entry.until = entry.until.max((now + GRACE).0);
             }
-            entry.until > now.0
+
+            let age = latest[&(name.clone(), address.is_ipv4())] - entry.at;
+            entry.need = match age {
+                _ if is_used(*address) => Need::Used,
+                0 => Need::Latest,
+                _ => Need::Replaced,
+            };
+            // After a restart, the addresses of one answer can differ in their times.
+            entry.need == Need::Used || age < RESOLUTION_MS || entry.until > now.0
         });
+        self.reviewed = now.0;
+        self.has_news = false;
     }
 
     /// Returns the answers from which [`Self::add`] restores this value.
@@ -159,6 +207,7 @@ impl Learned {
         let received = |((address, name), entry): (&(IpAddr, String), &Entry)| Received {
             address: *address,
             name: name.clone(),
+            at: entry.at,
             until: entry.until,
         };
         entries.into_iter().map(received).collect()
@@ -180,7 +229,7 @@ mod tests {
 
     fn allow(learned: &mut Learned, name: &str) {
         let permit = Permit { rule: None, ports: vec![Traffic::Icmp] };
-        let permits = [(Target::Name(name.into()), [permit].into())].into();
+        let permits = [(name.parse::<Target>().unwrap(), [permit].into())].into();
         learned.follow(&Arc::new(Rights { mode: PolicyMode::Enforce, permits }), &Arc::default());
     }
 
@@ -201,21 +250,56 @@ mod tests {
         }
     }
 
+    fn addresses(learned: &Learned) -> Vec<IpAddr> {
+        learned.saved().iter().map(|received| received.address).collect()
+    }
+
     #[test]
-    fn an_address_expires_an_hour_after_its_ttl_unless_a_flow_uses_it() {
+    fn the_latest_answer_of_each_family_never_expires() {
+        let mut learned = Learned::default();
+        let ipv4 = IpAddr::from([198, 51, 100, 1]);
+        add(&mut learned, "a.test", 1);
+        learned.add(Received::new("a.test", ipv4, TTL, Timestamp(0) + GRACE));
+
+        for hours in [5, 50] {
+            learned.review(Timestamp(0) + GRACE * hours, |_| false);
+        }
+        assert_eq!(addresses(&learned), [address(1), ipv4]);
+        assert!(!learned.needs_review(Timestamp(0) + GRACE * 60));
+    }
+
+    #[test]
+    fn a_replaced_address_expires_an_hour_after_its_last_flow() {
+        let minute = |number: u64| Timestamp(number * RESOLUTION_MS);
         let mut learned = Learned::default();
         add(&mut learned, "a.test", 1);
         add(&mut learned, "a.test", 2);
-        assert!(!learned.add(Received::new("a.test", address(1), Duration::ZERO, Timestamp(0))).is_news);
+        assert!(!learned.add(Received::new("a.test", address(2), Duration::ZERO, Timestamp(1))).is_news);
+        learned.add(Received::new("a.test", address(3), TTL, minute(2)));
 
-        let end = Timestamp(0) + TTL + GRACE;
-        assert!(!learned.has_expired(Timestamp(end.0 - 1)) && learned.has_expired(end));
-        learned.expire(end, |used| used == address(2));
-        assert!(learned.names_of(address(1)).is_empty());
-        assert_eq!(learned.names_of(address(2)), ["a.test"]);
+        for (minutes, first_kept) in [(2..=61, 1), (62..=90, 2), (91..=91, 3)] {
+            for number in minutes {
+                assert!(learned.needs_review(minute(number)));
+                learned.review(minute(number), |used| number == 30 && used == address(2));
+                assert_eq!(addresses(&learned), Vec::from_iter((first_kept..=3).map(address)), "{number}");
+            }
+        }
+    }
 
-        learned.expire(end + GRACE, |_| false);
-        assert_eq!(learned.saved(), []);
+    #[test]
+    fn a_rotating_pool_displaces_neither_a_connection_nor_another_name() {
+        let mut learned = Learned::default();
+        allow(&mut learned, "*.test");
+        add(&mut learned, "fixed.test", 1);
+
+        for number in 2..MAX_ADDRESSES + 10 {
+            let now = Timestamp(number as u64);
+            learned.add(Received::new("pool.test", address(number), TTL, now));
+            if number % 1000 == 0 && learned.needs_review(now) {
+                learned.review(now, |used| used == address(2));
+            }
+        }
+        assert_eq!(addresses(&learned)[..3], [1, 2, 12].map(address));
     }
 
     #[test]

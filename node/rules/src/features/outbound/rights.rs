@@ -101,7 +101,12 @@ impl Rights {
 
     /// Returns a rule that allows a connection, whatever the mode is.
     pub fn rule_for(&self, to: Destination<'_>, traffic: Traffic) -> Option<(&Target, &Permit)> {
-        let by_name = to.names.iter().flat_map(|name| name_targets(name, to.zone));
+        self.rules_at(to).find(|(_, permit)| permit.ports.iter().any(|ports| ports.covers(traffic)))
+    }
+
+    /// Returns the rules that open any port of a destination.
+    pub fn rules_at(&self, to: Destination<'_>) -> impl Iterator<Item = (&Target, &Permit)> {
+        let by_name = to.names.iter().flat_map(move |name| name_targets(name, to.zone));
         let prefixes = std::iter::successors(Some(to.address.into()), ipnet::IpNet::supernet).map(Target::Prefix);
         let by_zone = match to.zone {
             Zone::Host => Some(Target::Host),
@@ -109,11 +114,8 @@ impl Rights {
             Zone::Reserved | Zone::Private => None,
         };
 
-        by_name.chain(prefixes).chain(by_zone).find_map(|target| {
-            let (target, permits) = self.permits.get_key_value(&target)?;
-            let permit = permits.iter().find(|permit| permit.ports.iter().any(|ports| ports.covers(traffic)))?;
-            Some((target, permit))
-        })
+        let ruled = by_name.chain(prefixes).chain(by_zone).filter_map(|target| self.permits.get_key_value(&target));
+        ruled.flat_map(|(target, permits)| permits.iter().map(move |permit| (target, permit)))
     }
 }
 

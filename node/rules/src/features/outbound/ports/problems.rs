@@ -91,7 +91,7 @@ impl Restricted {
     /// Returns the problem of a container that has received too many addresses.
     pub fn too_many_addresses(&self) -> Problem {
         let text = format!(
-            "container {} has received more than {MAX_ADDRESSES} addresses for allowed names, and the oldest are closed \
+            "container {} has received more than {MAX_ADDRESSES} addresses for allowed names, and older ones are closed \
              until its next query; allow a prefix or internet in place of the names",
             self.name()
         );

@@ -138,7 +138,7 @@ fn a_port_stays_closed_until_the_engine_runs_its_container_without_the_network()
     host.stop(10);
     assert_eq!(host.plan(), PortPlan { closed: set(&["veth1"]), ..PortPlan::default() });
 
-    host.now = host.now + LEAVING_TIME;
+    host.now += LEAVING_TIME;
     assert_eq!(host.plan().closed.len(), 1);
     host.engine.containers.push(SeenContainer { id: "c1".into(), ..SeenContainer::default() });
     assert_eq!(host.plan(), PortPlan::default());
@@ -172,7 +172,7 @@ fn the_port_of_a_runtime_stays_closed_for_a_moment_after_its_enforced_network() 
     host.stop(10);
     assert_eq!(host.plan().closed, [KernelNames::default().port(true, EndpointId(11))].into());
 
-    host.now = host.now + LEAVING_TIME;
+    host.now += LEAVING_TIME;
     assert_eq!(host.plan(), PortPlan::default());
 }
 
