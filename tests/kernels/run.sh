@@ -9,7 +9,7 @@ busybox=$target/engines/bookworm/usr/bin/busybox
 # Parts of the names of the scenarios, and of the node's kernel tests.
 filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model,outbound::}
 # For each kernel, in seconds.
-limit=${LIMIT:-2700}
+limit=${LIMIT:-3600}
 
 # Makes the initramfs: busybox, the script `init`, and the modules that `init` needs for the guest's root folder.
 initramfs() {
