@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-sim-short test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
-  check bench test-long test-callers bench-bounds docs pictures programs install packages release clean clean-cache
+  check bench test-long test-callers bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -241,6 +241,13 @@ bench: ## Measure beside peers, on an idle machine (docs/benchmarks.md keeps wha
 	@$(MAKE) --no-print-directory programs
 	PONTOON_BIN_DIR=$(abspath $(TARGET))/release $(ROOT) $(TARGET)/release/bench --markdown docs/benchmarks.md
 	@$(MAKE) --no-print-directory bench-bounds
+
+bench-headlines: ## Measure and print only the summary of docs/benchmarks.md, on an idle machine
+	@tests/setup.sh bench
+	@tests/setup.sh consul
+	$(RELEASE_BUILD) --package pontoon-tests --features pontoon-tests/bench --bin bench
+	@$(MAKE) --no-print-directory programs
+	PONTOON_BIN_DIR=$(abspath $(TARGET))/release $(ROOT) $(TARGET)/release/bench --headlines
 
 bench-bounds: ## Enforce the tests' bounds on time, one test at a time, on an idle machine (part of make bench and make release)
 	@tests/setup.sh slow

@@ -7,7 +7,7 @@ use pontoon_tests::lab::{Cluster, Lab, run};
 use tokio::runtime::Runtime;
 
 use crate::etcd::Etcd;
-use crate::stats::{ms, number, percentile, ratio};
+use crate::stats::{ms, number, percentile, ratio_of_medians};
 
 /// Header of the columns of [`Times::rows`].
 pub(crate) const HEADER: [&str; 4] = ["", "Pontoon", "etcd", "ratio"];
@@ -18,6 +18,8 @@ pub(crate) struct Times {
     ours: Vec<Duration>,
     /// Durations with etcd.
     pub(crate) theirs: Vec<Duration>,
+    /// Ratio of the medians, with its spread.
+    ratio: String,
 }
 
 impl Times {
@@ -41,6 +43,12 @@ impl Times {
             }
             Ok(())
         })?;
+
+        // Each run of Pontoon is compared with the run of etcd in its round.
+        let (ours, theirs): (Vec<_>, Vec<_>) =
+            (0..runs).map(|run| (ms(times.ours[run]), ms(times.theirs[run / every]))).unzip();
+        times.ratio = ratio_of_medians(&ours, &theirs);
+
         times.ours.sort_unstable();
         times.theirs.sort_unstable();
         Ok(times)
@@ -50,7 +58,8 @@ impl Times {
     pub(crate) fn rows(&self) -> Vec<Vec<String>> {
         let row = |(what, percent): (&str, usize)| {
             let (ours, theirs) = (ms(percentile(&self.ours, percent)), ms(percentile(&self.theirs, percent)));
-            vec![what.to_owned(), number(ours), number(theirs), ratio(ours, theirs)]
+            let ratio = if percent == 50 { self.ratio.clone() } else { String::new() };
+            vec![what.to_owned(), number(ours), number(theirs), ratio]
         };
         [("min", 0), ("p50", 50), ("p99", 99), ("max", 100)].map(row).to_vec()
     }

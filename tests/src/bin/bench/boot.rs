@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Options, run_with};
 use pontoon_tests::{Section, wait_closely, wait_for};
 
-use crate::stats::{median, number, ratio};
+use crate::stats::{median, number, ratio_of_medians};
 
 /// Number of containers on the host that boots.
 const CONTAINERS: usize = 10;
@@ -51,10 +51,9 @@ fn row(cluster: &mut Cluster) -> Result<Vec<String>> {
         without.push(power_cycle(cluster)?);
         cluster.boot(0)?;
     }
-    let (with, without) = (median(&with), median(&without));
     let version = cluster.engine(1).version()?;
     let version = version.split('+').next().unwrap_or_default().to_owned();
-    Ok(vec![version, number(with), number(without), ratio(without, with)])
+    Ok(vec![version, number(median(&with)), number(median(&without)), ratio_of_medians(&without, &with)])
 }
 
 /// Waits until the cluster knows all containers.

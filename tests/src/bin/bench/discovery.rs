@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::runtime::Runtime;
 
 use self::client::{Reload, Socket};
-use crate::stats::{median, ms, number, ratio};
+use crate::stats::{median, ms, number, ratio_of_medians};
 
 /// Default number of local containers.
 pub(crate) const CONTAINERS: u16 = 300;
@@ -140,7 +140,8 @@ fn compare(sockets: &[Socket; 4], version: &str) -> Result<Section> {
 
     let row = |at: usize, origin: &str, socket: &str, base: Option<usize>| {
         let figure = |at: usize, of: fn(&Reload) -> f64| median(&reloads[at].iter().map(of).collect::<Vec<_>>());
-        let total = |at: usize| figure(at, |reload| ms(reload.list + reload.inspections));
+        let totals =
+            |at: usize| reloads[at].iter().map(|reload| ms(reload.list + reload.inspections)).collect::<Vec<_>>();
 
         vec![
             format!("{} {origin}", sockets[at].containers),
@@ -148,8 +149,8 @@ fn compare(sockets: &[Socket; 4], version: &str) -> Result<Section> {
             number(figure(at, |reload| reload.bytes as f64 / 1e3)),
             number(figure(at, |reload| ms(reload.list))),
             number(figure(at, |reload| ms(reload.inspections))),
-            number(total(at)),
-            base.map(|base| ratio(total(at), total(base))).unwrap_or_default(),
+            number(median(&totals(at))),
+            base.map(|base| ratio_of_medians(&totals(at), &totals(base))).unwrap_or_default(),
         ]
     };
 

@@ -300,7 +300,7 @@ fn start_section(rows: Vec<Vec<String>>) -> Section {
             "A pair is one start on the enforced network and one on the open network, in a changing order. \
              {PAIRS} pairs in each row, after one that does not count. Milliseconds, medians."
         ),
-        header: vec!["network", "container on the host", "enforced", "open", "ratio", "interval", "all pairs"],
+        header: vec!["network", "container on the host", "open", "enforced over open", "interval", "all pairs"],
         rows,
     }
 }

@@ -70,7 +70,9 @@ fn kill_etcd_leader(etcd: &mut Etcd, runtime: &Runtime) -> Result<Duration> {
 pub(crate) fn measure_cut(runtime: &Runtime) -> Result<Section> {
     Ok(Section {
         title: "Time from a silent cut of the leader to the next committed write",
-        how: "As after SIGKILL, but the leader's host loses its link directly after a write.".to_owned(),
+        how: format!(
+            "Three nodes. The leader's host loses its link directly after a write. {RUNS} runs. Milliseconds."
+        ),
         header: HEADER.to_vec(),
         rows: cuts(runtime, RUNS, Duration::ZERO)?.rows(),
     })

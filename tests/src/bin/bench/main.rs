@@ -43,6 +43,7 @@ mod writes;
 use std::env;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use clap::{Parser, Subcommand, ValueEnum};
@@ -58,6 +59,9 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 struct CommandLine {
     /// Benchmarks to run [default: all]
     which: Vec<Part>,
+    /// Measure only for the summary, and print it at the end
+    #[arg(long, conflicts_with = "markdown")]
+    headlines: bool,
     /// File for the report, in Markdown
     #[arg(long)]
     markdown: Option<PathBuf>,
@@ -82,6 +86,18 @@ enum Step {
     Heartbeats(heartbeats::Role),
 }
 
+/// Extent of a benchmark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Scope {
+    Full,
+    /// Only the tables from which the summary takes figures.
+    Headlines,
+}
+
+/// Benchmarks from which the summary takes figures.
+const HEADLINE_PARTS: [Part; 7] =
+    [Part::Path, Part::Cards, Part::Swarm, Part::Consul, Part::Writes, Part::Failover, Part::Memory];
+
 /// Benchmark.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Part {
@@ -95,6 +111,8 @@ enum Part {
     Tls,
     /// Processor time and throughput of packets, compared with routed layouts, a manual VXLAN and Docker's overlays
     Path,
+    /// The fast card, and cards with fewer offloads, compared with a routed layout
+    Cards,
     /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm; changes of backends
     Services,
     /// Enforced networks with 10 and 1,000 rules, compared with open networks; the time of a new rule
@@ -111,6 +129,8 @@ enum Part {
     Docker,
     /// Of `docker`, only the comparison with the last release
     Release,
+    /// `docker run`, compared with Swarm's overlay
+    Swarm,
     /// `docker run`, compared with Docker's overlay with Consul
     Consul,
     /// `podman run`, compared with a bridge network of podman
@@ -139,7 +159,11 @@ fn main() -> Result<()> {
         None => {}
     }
 
-    let all: Vec<Part> = Part::value_variants().iter().copied().filter(|part| *part != Part::Release).collect();
+    let all: Vec<Part> = if line.headlines {
+        HEADLINE_PARTS.to_vec()
+    } else {
+        Part::value_variants().iter().copied().filter(|part| *part != Part::Release).collect()
+    };
     let parts = if line.which.is_empty() { &all } else { &line.which };
     let runtime = Runtime::new().context("cannot start the clients' runtime")?;
     let machine = report::machine(&env::temp_dir())?;
@@ -149,6 +173,7 @@ fn main() -> Result<()> {
     let mut sections = Vec::new();
     let mut failed = Vec::new();
     for part in parts {
+        let start = Instant::now();
         match measure(*part, &line, &runtime) {
             Ok(measured) => {
                 measured.iter().for_each(|section| println!("{section}"));
@@ -159,6 +184,11 @@ fn main() -> Result<()> {
                 failed.push(part);
             }
         }
+        eprintln!("{part:?} took {} s\n", start.elapsed().as_secs());
+    }
+
+    if line.headlines {
+        println!("{}", headlines::plain_summary(&sections)?);
     }
 
     if let Some(path) = &line.markdown {
@@ -173,8 +203,10 @@ fn main() -> Result<()> {
 }
 
 fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Section>> {
+    let scope = if line.headlines { Scope::Headlines } else { Scope::Full };
     Ok(match part {
-        Part::Writes => vec![writes::measure(runtime)?],
+        Part::Writes => vec![writes::measure(runtime, scope)?],
+        Part::Failover if line.headlines => vec![failover::measure_cut(runtime)?],
         Part::Failover => vec![
             failover::measure(runtime)?,
             failover::measure_cut(runtime)?,
@@ -183,16 +215,18 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         ],
         Part::CatchUp => vec![catch_up::measure(runtime)?],
         Part::Tls => vec![tls::measure(runtime)?],
-        Part::Path => path::measure()?,
+        Part::Path => path::measure(scope)?,
+        Part::Cards => path::cards::measure(scope)?,
         Part::Services => services::measure(runtime)?,
         Part::Policy => policy::measure(runtime)?,
         Part::Egress => egress::measure(runtime, line.rules)?,
         Part::Program => vec![program::measure(runtime)?],
-        Part::Memory => vec![memory::measure(runtime)?],
+        Part::Memory => vec![memory::measure(runtime, scope)?],
         Part::Names => names::measure()?,
         Part::Docker => docker::measure(&line.release)?,
         Part::Release => vec![release::measure(&line.release)?],
-        Part::Consul => vec![classic::measure()?],
+        Part::Swarm => vec![classic::measure_swarm()?],
+        Part::Consul => vec![classic::measure(scope)?],
         Part::Podman => vec![podman::measure()?],
         Part::Minority => vec![minority::measure()?],
         Part::Diagnosis => vec![diagnosis::measure()?],

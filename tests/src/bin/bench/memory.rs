@@ -10,9 +10,10 @@ use pontoon_tests::lab::{Cluster, run};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
+use crate::Scope;
 use crate::etcd::Etcd;
 use crate::heartbeats::Heartbeats;
-use crate::stats::{number, per_second, ratio};
+use crate::stats::{median, number, per_second, ratio, ratio_of_medians};
 use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
 use pontoon_tests::{Section, elapse};
@@ -44,7 +45,7 @@ struct Memory {
 }
 
 /// Runs the benchmark and returns the results.
-pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
+pub(crate) fn measure(runtime: &Runtime, scope: Scope) -> Result<Section> {
     let mut rows = Vec::new();
     run(|cluster| {
         let etcd = Etcd::start(cluster, runtime)?;
@@ -53,9 +54,14 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         let heartbeats = Heartbeats::start(cluster)?;
         elapse(CALM);
         let pairs = pairs(cluster, &etcd, runtime)?;
-        rows.extend(idle(&pairs, heartbeats.pids())?);
+        rows.extend(idle(&pairs[..2], heartbeats.pids())?);
         heartbeats.stop()?;
-        rows.extend(look(&pairs, "idle")?);
+        rows.extend(look(&pairs[..2], "idle")?);
+        rows.push(all_resident(&pairs)?);
+        if scope == Scope::Headlines {
+            return Ok(());
+        }
+
         let daemons = cluster.daemons().iter().map(|daemon| daemon.socket()).collect::<Vec<_>>();
         let members = (0..3).map(|host| etcd.socket(host)).collect::<Vec<_>>();
         for round in 1..=ROUNDS {
@@ -86,13 +92,13 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
 /// Role, and the processes of Pontoon and of etcd that have the role.
 type Pair = (&'static str, [Pid; 2]);
 
-fn pairs(cluster: &mut Cluster, etcd: &Etcd, runtime: &Runtime) -> Result<[Pair; 2]> {
+fn pairs(cluster: &mut Cluster, etcd: &Etcd, runtime: &Runtime) -> Result<[Pair; 3]> {
     let (ours, theirs) = (cluster.leader()?, etcd.wait_agreed(runtime)?);
     let mut after = |offset: usize| {
         let both = cluster.daemon((ours + offset) % 3).pid().zip(etcd.pid((theirs + offset) % 3));
         both.map(<[Pid; 2]>::from).context("a server does not run")
     };
-    Ok([("leader", after(0)?), ("follower", after(1)?)])
+    Ok([("leader", after(0)?), ("follower", after(1)?), ("follower", after(2)?)])
 }
 
 fn row(name: String, [ours, theirs]: [f64; 2], alone: Option<f64>) -> Vec<String> {
@@ -100,7 +106,7 @@ fn row(name: String, [ours, theirs]: [f64; 2], alone: Option<f64>) -> Vec<String
 }
 
 /// Returns the rows with the processor time and the wake-ups. `alone` has a process of [`Heartbeats`] for each pair.
-fn idle(pairs: &[Pair; 2], alone: [Pid; 2]) -> Result<Vec<Vec<String>>> {
+fn idle(pairs: &[Pair], alone: [Pid; 2]) -> Result<Vec<Vec<String>>> {
     let read = |at: usize| {
         let [ours, theirs] = pairs[at].1;
         anyhow::Ok([Usage::of(&[ours])?, Usage::of(&[theirs])?, Usage::of(&[alone[at]])?])
@@ -129,6 +135,15 @@ fn look(pairs: &[Pair], when: &str) -> Result<Vec<Vec<String>>> {
         rows.push(row(format!("{when}: {role}, private MB"), memory.map(|memory| memory.private), None));
     }
     Ok(rows)
+}
+
+/// Returns the row with the median of the nodes' resident memory.
+fn all_resident(pairs: &[Pair]) -> Result<Vec<String>> {
+    let of = |side: usize| pairs.iter().map(|(_, pids)| Ok(Memory::of(pids[side])?.rss)).collect::<Result<Vec<_>>>();
+    let (ours, theirs) = (of(0)?, of(1)?);
+
+    let name = "idle: median node, resident MB".to_owned();
+    Ok(vec![name, number(median(&ours)), number(median(&theirs)), ratio_of_medians(&ours, &theirs), String::new()])
 }
 
 /// Sends the same number of writes to Pontoon, then to etcd.

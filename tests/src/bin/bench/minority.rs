@@ -6,7 +6,7 @@ use anyhow::Result;
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Options, run_with};
 use pontoon_tests::{Section, elapse};
 
-use crate::stats::{median, ms, number, ratio};
+use crate::stats::{median, ms, number, ratio_of_medians};
 
 /// Networks, each with the mode of its policy as its name.
 const NETWORKS: [&str; 2] = ["off", "enforce"];
@@ -38,9 +38,9 @@ pub(crate) fn measure() -> Result<Section> {
     })?;
 
     let row = |at: usize| {
-        let with = median(&healthy[at]);
-        let without = median(&alone[at]);
-        vec![NETWORKS[at].to_owned(), number(with), number(without), ratio(without, with)]
+        let with = &healthy[at];
+        let without = &alone[at];
+        vec![NETWORKS[at].to_owned(), number(median(with)), number(median(without)), ratio_of_medians(without, with)]
     };
     Ok(Section {
         title: "`docker run -d` without a majority",

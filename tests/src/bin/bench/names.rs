@@ -11,7 +11,7 @@ use pontoon_tests::lab::dns::{DnsClient, Resolver, question};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Options, ROUTER, run_with};
 use pontoon_tests::wait_for;
 
-use crate::stats::{median, ms, number, per_second, percentile, ratio};
+use crate::stats::{median, ms, number, per_second, percentile, ratio_of_medians};
 
 /// Number of queries per measurement.
 const QUESTIONS: usize = 20_000;
@@ -112,7 +112,8 @@ fn speed(cluster: &Cluster) -> Result<Section> {
             let micros = |at: usize, percent| number(ms(percentile(&times[at], percent)) * 1e3);
             let what = format!("{}, {under_way}", version.split('+').next().unwrap_or_default());
             let latencies = [micros(0, 50), micros(1, 50), micros(0, 99), micros(1, 99)];
-            let cells = [vec![what, number(rate[0]), number(rate[1]), ratio(rate[1], rate[0])], latencies.to_vec()];
+            let ratio = ratio_of_medians(&rates[1], &rates[0]);
+            let cells = [vec![what, number(rate[0]), number(rate[1]), ratio], latencies.to_vec()];
             rows.push(cells.concat());
         }
     }

@@ -1,6 +1,6 @@
 //! Cost of the path between two containers, compared with the paths of other systems.
 
-mod cards;
+pub(crate) mod cards;
 mod layouts;
 mod peers;
 pub(crate) mod processor;
@@ -16,10 +16,13 @@ use pontoon_tests::lab::{Cluster, DaemonOptions, Lab, Netns, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
 use self::wall_clock::{BYTES, PACKETS, awake, latency, tcp, udp, udp_polled};
-use crate::stats::{median, median_interval, number};
+use crate::Scope;
+use crate::stats::{median, median_of_ratios, number};
 
 /// Number of measurements of the processor time on each path.
 const PROCESSOR_ROUNDS: usize = 151;
+/// Number of these measurements in a run for the headlines.
+const HEADLINE_ROUNDS: usize = 61;
 /// Number of measurements of connections, and of TCP in frames.
 const TCP_ROUNDS: usize = 41;
 /// Number of measurements with iperf3 on each path.
@@ -58,16 +61,20 @@ pub(crate) const PONTOON: &str = "Pontoon";
 pub(crate) type Group<P = Path> = (&'static str, Vec<P>);
 
 /// Runs the benchmark and returns the results.
-pub(crate) fn measure() -> Result<Vec<Section>> {
+pub(crate) fn measure(scope: Scope) -> Result<Vec<Section>> {
     let mut sections = Vec::new();
     peers::with_peers(|peers| {
-        sections.extend([processor_time(&peers.groups)?, throughput(&peers.groups)?]);
+        sections.push(processor_time(&peers.groups, scope)?);
+        if scope == Scope::Full {
+            sections.push(throughput(&peers.groups)?);
+        }
         peers.labs.into_iter().try_for_each(peers::cut_packets)?;
         sections.push(in_frames(&peers.groups)?);
         Ok(())
     })?;
-
-    sections.extend(cards::measure()?);
+    if scope == Scope::Headlines {
+        return Ok(sections);
+    }
 
     let two = || Options { hosts: 2, ..Options::default() };
     let off = DaemonOptions { args: vec!["--fast-path=off".to_owned()], ..DaemonOptions::default() };
@@ -118,7 +125,7 @@ fn without_docker(bridged: &mut Cluster, fast: &mut Cluster) -> Result<Section> 
         how: "Processor time as for a packet, on hosts without Docker. Pontoon's network is internal. The references \
               have no firewall rule, and check no sender. A ratio is the row's time over the reference's time."
             .to_owned(),
-        ..processor_time(&groups)?
+        ..processor_time(&groups, Scope::Full)?
     })
 }
 
@@ -142,8 +149,8 @@ pub(crate) enum Unit {
 /// Number of rounds, and a function that measures some figures of a path in this unit.
 type Measurement<P> = (usize, Unit, fn(&P) -> Result<Vec<f64>>);
 
-/// Returns a row for each path: the medians, each with its ratio. The paths of a group take turns in each measurement,
-/// so that a change of the machine's speed affects all paths.
+/// Returns a row for each path: medians for the first one of a group, and ratios for the others. The paths take turns in
+/// each measurement, so that a change of the machine's speed affects all paths.
 pub(crate) fn rows<P: fmt::Display>(groups: &[Group<P>], measurements: &[Measurement<P>]) -> Result<Vec<Vec<String>>> {
     let mut all = Vec::new();
     for (group, paths) in groups {
@@ -157,9 +164,14 @@ pub(crate) fn rows<P: fmt::Display>(groups: &[Group<P>], measurements: &[Measure
 
             for figure in 0..rounds[0][0].len() {
                 let of = |path: usize| rounds.iter().map(|round| round[path][figure]).collect::<Vec<_>>();
-                for (path, row) in rows.iter_mut().enumerate() {
+                rows[0].extend([number(median(&of(0))), String::new()]);
+                for (path, row) in rows.iter_mut().enumerate().skip(1) {
                     let [ours, theirs] = if has_peers { [of(0), of(path)] } else { [of(path), of(0)] };
-                    row.extend([number(median(&of(path))), time_ratio(*unit, &ours, &theirs)]);
+                    let ratio = match unit {
+                        Unit::Time => median_of_ratios(&ours, &theirs),
+                        Unit::Rate => median_of_ratios(&theirs, &ours),
+                    };
+                    row.extend([String::new(), ratio]);
                 }
             }
         }
@@ -168,20 +180,8 @@ pub(crate) fn rows<P: fmt::Display>(groups: &[Group<P>], measurements: &[Measure
     Ok(all)
 }
 
-/// Returns our time over their time: the median of the rounds, with its interval if the rounds suffice and differ.
-fn time_ratio(unit: Unit, ours: &[f64], theirs: &[f64]) -> String {
-    let quotient = |(ours, theirs): (&f64, &f64)| match unit {
-        Unit::Time => ours / theirs,
-        Unit::Rate => theirs / ours,
-    };
-    let ratios: Vec<_> = ours.iter().zip(theirs).map(quotient).collect();
-
-    let interval = median_interval(&ratios).filter(|[low, high]| low < high);
-    let interval = interval.map(|[low, high]| format!(" ({low:.2} to {high:.2})")).unwrap_or_default();
-    format!("{:.2}{interval}", median(&ratios))
-}
-
-fn processor_time(groups: &[Group]) -> Result<Section> {
+fn processor_time(groups: &[Group], scope: Scope) -> Result<Section> {
+    let rounds = if scope == Scope::Full { PROCESSOR_ROUNDS } else { HEADLINE_ROUNDS };
     Ok(Section {
         title: "Processor time of a packet",
         how: format!(
@@ -193,7 +193,7 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
              hosts. The routed veth is Calico's layout without Calico's rules. No bridge calls iptables, and only \
              Pontoon checks the senders. In the rows \"Docker containers\", the real systems run with their default \
              settings.\n\n\
-             Nanoseconds, medians of {PROCESSOR_ROUNDS} rounds in turn, and of {TCP_ROUNDS} for connections. A ratio \
+             Nanoseconds, medians of {rounds} rounds in turn, and of {TCP_ROUNDS} for connections. A ratio \
              is Pontoon's time over the row's time."
         ),
         header: vec![
@@ -211,7 +211,7 @@ fn processor_time(groups: &[Group]) -> Result<Section> {
         rows: rows(
             groups,
             &[
-                (PROCESSOR_ROUNDS, Unit::Time, |path| processor::measure(path).map(Vec::from)),
+                (rounds, Unit::Time, |path| processor::measure(path).map(Vec::from)),
                 (TCP_ROUNDS, Unit::Time, |path| Ok(vec![processor::connection(path)?])),
             ],
         )?,
@@ -275,7 +275,7 @@ mod tests {
     /// The first path has the figure 2, and the second path has the figure 4.
     fn ratio_of(first: &'static str, unit: Unit) -> String {
         let measure = |path: &&str| Ok(vec![if *path == "second" { 4.0 } else { 2.0 }]);
-        rows(&[("", vec![first, "second"])], &[(7, unit, measure)]).unwrap()[1][3].clone()
+        rows(&[("", vec![first, "second"])], &[(7, unit, measure)]).unwrap()[1][3][..4].to_owned()
     }
 
     #[test]
@@ -287,7 +287,8 @@ mod tests {
     }
 
     #[test]
-    fn a_ratio_has_its_spread() {
-        assert_eq!(time_ratio(Unit::Time, &[1.0, 2.0, 3.0, 4.0, 5.0, 6.0], &[2.0; 6]), "1.50 (0.50 to 3.00)");
+    fn only_the_first_path_shows_its_median() {
+        let table = rows(&[("", vec![PONTOON, "peer"])], &[(7, Unit::Time, |_| Ok(vec![2.0]))]).unwrap();
+        assert_eq!(table, [["", PONTOON, "2.00", ""], ["", "peer", "", "1.00 (1.00 to 1.00)"]]);
     }
 }

@@ -36,7 +36,7 @@ pub(crate) fn measure() -> Result<Section> {
              Milliseconds, medians. The ratio is the median of the pairs' ratios: above 1, Pontoon is slower. The \
              interval has the true median with a confidence of 95 %."
         ),
-        header: vec!["podman", "container on the host", "Pontoon", "bridge", "ratio", "interval", "all pairs"],
+        header: vec!["podman", "container on the host", "bridge", "Pontoon over bridge", "interval", "all pairs"],
         rows,
     })
 }

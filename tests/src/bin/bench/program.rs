@@ -18,7 +18,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::Channel;
 
 use crate::fill;
-use crate::stats::{median, ms, number, ratio};
+use crate::stats::{median, ms, number, ratio_of_medians};
 use pontoon_tests::Section;
 use pontoon_tests::socket;
 
@@ -68,10 +68,11 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         }
         Ok(())
     })?;
-    let (by_hand, by_rtnetlink) = (median(&by_hand), median(&by_rtnetlink));
     let row = |what: &str, values: &[f64]| {
         let value = median(values);
-        let peers = [by_hand, by_rtnetlink].into_iter().flat_map(|peer| [number(peer), ratio(value, peer)]);
+        let peers = [&by_hand, &by_rtnetlink]
+            .into_iter()
+            .flat_map(|peer| [number(median(peer)), ratio_of_medians(values, peer)]);
         [what.to_owned(), number(value)].into_iter().chain(peers).collect()
     };
     Ok(Section {

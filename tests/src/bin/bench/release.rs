@@ -73,7 +73,7 @@ pub(crate) fn measure(settings: &Settings) -> Result<Section> {
              confidence of 95 %.",
             settings.pairs
         ),
-        header: vec!["engine", "other containers", "current", "last release", "ratio", "interval", "all pairs"],
+        header: vec!["engine", "other containers", "last release", "current over last", "interval", "all pairs"],
         rows,
     })
 }
@@ -116,7 +116,7 @@ fn start(cluster: &Cluster) -> Result<f64> {
     Ok(ms(took))
 }
 
-/// Returns both medians, the ratio, its interval, and the range of all ratios.
+/// Returns the last release's median, the ratio, its interval, and the range of all ratios.
 fn cells(pairs: &[Pair]) -> Vec<String> {
     let current: Vec<f64> = pairs.iter().map(|pair| pair.current).collect();
     let released: Vec<f64> = pairs.iter().map(|pair| pair.released).collect();

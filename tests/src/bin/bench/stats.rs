@@ -44,19 +44,43 @@ pub(crate) fn median_interval(values: &[f64]) -> Option<[f64; 2]> {
     bounds
 }
 
-/// Formats paired measurements: both medians, the median of the ratios, its interval, and the range of all ratios.
-pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> Vec<String> {
-    let ratios: Vec<f64> = ours.iter().zip(theirs).map(|(own, other)| own / other).collect();
+fn ratios(ours: &[f64], theirs: &[f64]) -> Vec<f64> {
+    ours.iter().zip(theirs).map(|(own, other)| own / other).collect()
+}
 
+fn extremes(ratios: &[f64]) -> [f64; 2] {
+    [ratios.iter().copied().fold(f64::INFINITY, f64::min), ratios.iter().copied().fold(0.0, f64::max)]
+}
+
+fn with_range(ratio: f64, ratios: &[f64]) -> String {
+    let [low, high] = extremes(ratios);
+    format!("{ratio:.2} [{low:.2} to {high:.2}]")
+}
+
+/// Formats the median of the rounds' ratios with its interval, or with their range if the rounds are too few.
+/// The quotient of both medians can contradict this ratio, so a table shows only one of them.
+pub(crate) fn median_of_ratios(ours: &[f64], theirs: &[f64]) -> String {
+    let ratios = ratios(ours, theirs);
+    match median_interval(&ratios) {
+        Some([low, high]) => format!("{:.2} ({low:.2} to {high:.2})", median(&ratios)),
+        None => with_range(median(&ratios), &ratios),
+    }
+}
+
+/// Formats the quotient of the medians, for a table that shows both, with the range of the rounds' ratios.
+pub(crate) fn ratio_of_medians(ours: &[f64], theirs: &[f64]) -> String {
+    with_range(median(ours) / median(theirs), &ratios(ours, theirs))
+}
+
+/// Formats paired measurements: the median of `theirs`, the median of the ratios, its interval, and their range.
+pub(crate) fn paired(ours: &[f64], theirs: &[f64]) -> Vec<String> {
+    let ratios = ratios(ours, theirs);
     let range = |[low, high]: [f64; 2]| format!("{low:.3} to {high:.3}");
-    let lowest = ratios.iter().copied().fold(f64::INFINITY, f64::min);
-    let highest = ratios.iter().copied().fold(0.0, f64::max);
     vec![
-        number(median(ours)),
         number(median(theirs)),
         format!("{:.3}", median(&ratios)),
         median_interval(&ratios).map_or("-".to_owned(), range),
-        range([lowest, highest]),
+        range(extremes(&ratios)),
     ]
 }
 
@@ -128,6 +152,15 @@ mod tests {
             let values: Vec<f64> = (1..=count).rev().map(f64::from).collect();
             assert_eq!(median_interval(&values), expected, "{count} values");
         }
+    }
+
+    #[test]
+    fn a_ratio_has_its_spread() {
+        assert_eq!(median_of_ratios(&[1.0, 2.0, 3.0, 4.0, 5.0, 6.0], &[2.0; 6]), "1.50 (0.50 to 3.00)");
+
+        let (ours, theirs) = ([1.0, 4.0, 5.0], [2.0, 2.0, 10.0]);
+        assert_eq!(median_of_ratios(&ours, &theirs), "0.50 [0.50 to 2.00]");
+        assert_eq!(ratio_of_medians(&ours, &theirs), "2.00 [0.50 to 2.00]");
     }
 
     #[test]

@@ -22,7 +22,7 @@ use tokio::runtime::Runtime;
 use tonic::transport::{Channel, Endpoint};
 use tower::service_fn;
 
-use crate::stats::{median, ms, number, per_second, percentile};
+use crate::stats::{median, median_of_ratios, ms, number, per_second};
 use crate::writer::Writer;
 use crate::writes::write_until;
 
@@ -74,7 +74,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
              {CONNECTIONS} connections to each cluster, one after the other; medians, milliseconds.",
             MEASUREMENT.as_secs_f64()
         ),
-        header: vec!["", "TLS", "plaintext", "TLS over plaintext, %"],
+        header: vec!["", "plaintext", "time with TLS over plaintext"],
         rows,
     })
 }
@@ -90,11 +90,8 @@ fn row(
         rates[0].push(rate(tls)?);
         rates[1].push(rate(plain)?);
     }
-    Ok(cells(what, rates.map(|rates| median(&rates))))
-}
-
-fn cells(what: String, [tls, plain]: [f64; 2]) -> Vec<String> {
-    vec![what, number(tls), number(plain), format!("{:+.1}", (tls / plain - 1.0) * 100.0)]
+    let [tls, plain] = rates;
+    Ok(vec![what, number(median(&plain)), median_of_ratios(&plain, &tls)])
 }
 
 /// Returns the rate of address requests and releases, per second.
@@ -153,16 +150,13 @@ fn handshakes(runtime: &Runtime, tls: &mut Cluster, plain: &mut Cluster) -> Resu
     for _ in 0..CONNECTIONS {
         let start = Instant::now();
         runtime.block_on(async { greet(connect_in(&tls.0, tls.1, keys[0].clone()).await?).await })?;
-        times[0].push(start.elapsed());
+        times[0].push(ms(start.elapsed()));
         let start = Instant::now();
         runtime.block_on(async { greet(connect_plainly(&plain.0, plain.1, &keys[1]).await?).await })?;
-        times[1].push(start.elapsed());
+        times[1].push(ms(start.elapsed()));
     }
-    let medians = times.map(|mut times| {
-        times.sort_unstable();
-        ms(percentile(&times, 50))
-    });
-    Ok(cells("a connection, ms".to_owned(), medians))
+    let [tls, plain] = times;
+    Ok(vec!["a connection, ms".to_owned(), number(median(&plain)), median_of_ratios(&tls, &plain)])
 }
 
 async fn greet(channel: Channel) -> Result<()> {

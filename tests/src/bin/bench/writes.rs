@@ -9,8 +9,9 @@ use pontoon_tests::lab::{Cluster, run};
 use tokio::runtime::Runtime;
 use tokio::task::JoinSet;
 
+use crate::Scope;
 use crate::etcd::Etcd;
-use crate::stats::{ms, number, per_second, percentile, ratio};
+use crate::stats::{median, ms, number, per_second, percentile, ratio_of_medians};
 use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
 use pontoon_tests::Section;
@@ -36,11 +37,11 @@ enum What {
     Put,
 }
 
-/// Latencies of the clients' writes, and the total duration.
+/// Latencies of the clients' writes, and the rate of each measurement.
 #[derive(Debug, Default)]
 struct Load {
     latencies: Vec<Duration>,
-    elapsed: Duration,
+    rates: Vec<f64>,
     /// Usage of the three servers.
     usage: Usage,
 }
@@ -49,28 +50,24 @@ impl Load {
     fn add(&mut self, other: Self) {
         self.latencies.extend(other.latencies);
         self.latencies.sort_unstable();
-        self.elapsed += other.elapsed;
+        self.rates.extend(other.rates);
         self.usage += other.usage;
-    }
-
-    fn per_second(&self) -> f64 {
-        per_second(self.latencies.len() as u64, self.elapsed)
     }
 
     fn cells(&self) -> [String; 5] {
         let percentile = |percent| number(ms(percentile(&self.latencies, percent)));
         let each = |total: f64| number(total / self.latencies.len() as f64);
         let (time, wake_ups) = (each(self.usage.time.as_secs_f64() * 1e6), each(self.usage.wake_ups as f64));
-        [number(self.per_second()), percentile(50), percentile(99), time, wake_ups]
+        [number(median(&self.rates)), percentile(50), percentile(99), time, wake_ups]
     }
 }
 
 /// Runs the benchmark and returns the results.
-pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
+pub(crate) fn measure(runtime: &Runtime, scope: Scope) -> Result<Section> {
     let mut rows = Vec::new();
     run(|cluster| {
         let etcd = Etcd::start(cluster, runtime)?;
-        for clients in CLIENTS {
+        for clients in CLIENTS.into_iter().filter(|clients| scope == Scope::Full || *clients == 16) {
             rows.extend(with_clients(clients, cluster, &etcd, runtime)?);
         }
         Ok(())
@@ -81,7 +78,8 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
             "Three nodes, each with a pontoond and an etcd member with default settings. All of them sync to one \
              disk. Each client has its own connection (gRPC over the unix socket), and sends one write at a time. \
              \"label\" is `node label` with a short value. \"network\" is `network create` and `network rm` in turn; \
-             each command counts. etcd gets puts of {VALUE_BYTES} bytes. {ROUNDS} turns of {} s each. \
+             each command counts. etcd gets puts of {VALUE_BYTES} bytes. {ROUNDS} turns of {} s each; medians of \
+             the rates. \
              \"µs\" is the processor time of all three servers for one write, and \"wake-ups\" counts their voluntary \
              context switches.",
             MEASUREMENT.as_secs_f64()
@@ -134,7 +132,7 @@ fn with_clients(clients: usize, cluster: &mut Cluster, etcd: &Etcd, runtime: &Ru
         let mut row = vec![clients.to_string(), through.to_owned(), write.to_owned()];
         row.extend(ours.cells());
         row.extend(theirs.cells());
-        row.push(ratio(theirs.per_second(), ours.per_second()));
+        row.push(ratio_of_medians(&theirs.rates, &ours.rates));
         row
     };
     Ok(vec![
@@ -169,7 +167,8 @@ async fn load(candidate: &Candidate, clients: usize, servers: &[Pid]) -> Result<
     while let Some(task) = tasks.join_next().await {
         latencies.extend(task??);
     }
-    Ok(Load { latencies, elapsed: start.elapsed(), usage: Usage::of(servers)? - before })
+    let rates = vec![per_second(latencies.len() as u64, start.elapsed())];
+    Ok(Load { latencies, rates, usage: Usage::of(servers)? - before })
 }
 
 /// Writes until `end`. Returns the latency of every write.

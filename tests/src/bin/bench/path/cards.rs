@@ -5,6 +5,7 @@ use pontoon_tests::lab::{Cluster, DaemonOptions, LAN_INTERFACE, Options, run_wit
 use pontoon_tests::{Section, wait_for};
 
 use super::{Group, Path, READY, TCP_ROUNDS, Unit, layouts, only_switch, peers, processor, processor_time, rows};
+use crate::Scope;
 
 /// MTU of a LAN with jumbo frames.
 const JUMBO: u32 = 9000;
@@ -15,7 +16,7 @@ const OVERHEAD: u32 = 50;
 type Clusters<'a> = [&'a Cluster; 4];
 
 /// Runs the benchmark and returns the results.
-pub(super) fn measure() -> Result<Vec<Section>> {
+pub(crate) fn measure(scope: Scope) -> Result<Vec<Section>> {
     let with = |option: &str| Options {
         daemon: DaemonOptions { args: vec![option.to_owned()], ..DaemonOptions::default() },
         ..peers::hosts()
@@ -27,7 +28,7 @@ pub(super) fn measure() -> Result<Vec<Section>> {
             run_with(with("--vxlan-checksums=off"), |unchecked| {
                 run_with(with(&format!("--fast-card={LAN_INTERFACE}")), |fast| {
                     [&mut *usual, &mut *unchecked, &mut *fast].into_iter().try_for_each(Cluster::form)?;
-                    sections = compare([routed, usual, unchecked, fast])?;
+                    sections = compare([routed, usual, unchecked, fast], scope)?;
                     Ok(())
                 })
             })
@@ -36,7 +37,7 @@ pub(super) fn measure() -> Result<Vec<Section>> {
     Ok(sections)
 }
 
-fn compare(clusters: Clusters<'_>) -> Result<Vec<Section>> {
+fn compare(clusters: Clusters<'_>, scope: Scope) -> Result<Vec<Section>> {
     let [routed, ours @ ..] = clusters;
     clusters.iter().try_for_each(|cluster| only_switch(cluster.lan()))?;
     peers::prepare_for_layouts(routed)?;
@@ -52,13 +53,13 @@ fn compare(clusters: Clusters<'_>) -> Result<Vec<Section>> {
         how: "Processor time as for a packet. Both hosts of a row have its option: `--vxlan-checksums=off` or \
               `--fast-card`. A ratio is the row's time over that of the routed veth."
             .to_owned(),
-        ..processor_time(&groups)?
+        ..processor_time(&groups, scope)?
     };
     ensure!(ours[2].card_packets(0)?.iter().all(|packets| *packets > 1000), "the fast card is not in use");
-    Ok(vec![packets, bulk(clusters, &groups)?])
+    Ok(vec![packets, bulk(clusters, &groups, scope)?])
 }
 
-fn bulk(clusters: Clusters<'_>, groups: &[Group; 1]) -> Result<Section> {
+fn bulk(clusters: Clusters<'_>, groups: &[Group; 1], scope: Scope) -> Result<Section> {
     let measure = || rows(groups, &[(TCP_ROUNDS, Unit::Time, |path| Ok(vec![processor::tcp(path)?]))]);
     let set_offloads = |plain: &str, with_checksum: &str| {
         let words =
@@ -74,15 +75,18 @@ fn bulk(clusters: Clusters<'_>, groups: &[Group; 1]) -> Result<Section> {
         Ok(())
     };
 
-    set_offloads("on", "off")?;
-    add_column()?;
-    set_offloads("off", "off")?;
-    add_column()?;
-    set_offloads("on", "on")?;
-    use_jumbo_frames(clusters, &groups[0].1)?;
-    add_column()?;
+    let mut cards = vec!["all offloads"];
+    if scope == Scope::Full {
+        set_offloads("on", "off")?;
+        add_column()?;
+        set_offloads("off", "off")?;
+        add_column()?;
+        set_offloads("on", "on")?;
+        use_jumbo_frames(clusters, &groups[0].1)?;
+        add_column()?;
+        cards.extend(["tunnels only without checksums", "no tunnel offloads", "jumbo frames"]);
+    }
 
-    let cards = ["all offloads", "tunnels only without checksums", "no tunnel offloads", "jumbo frames"];
     Ok(Section {
         title: "Bulk TCP on other cards",
         how: format!(
