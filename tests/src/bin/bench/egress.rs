@@ -50,6 +50,19 @@ const CALM: Duration = Duration::from_millis(300);
 /// Time after which a packet counts as lost.
 const TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Host with [`LEAST_FILTER`].
+const LEAST_HOST: usize = 3;
+/// Less than any such filter needs: its two hooks, with one lookup each in an empty set.
+const LEAST_FILTER: &str = "
+    table bridge least {
+        set senders { type iface_index . ipv4_addr; size 256; }
+        chain entry { type filter hook prerouting priority -190; iif . ip saddr @senders accept; }
+    }
+    table inet least {
+        set calls { type ipv4_addr . ipv4_addr; size 256; }
+        chain entry { type filter hook prerouting priority -151; ip saddr . ip daddr @calls accept; }
+    }";
+
 /// An enforced network. Each one has a host to itself, because the containers of a host share the filter's sets.
 struct Enforced {
     name: &'static str,
@@ -64,7 +77,7 @@ pub(crate) fn measure(runtime: &Runtime, many_rules: u16) -> Result<Vec<Section>
     let records = Vec::from_iter(RECORDS.map(|last| format!("--host-record=n{last}.{DOMAIN},{}", public(last, false))));
     let mut sections = Vec::new();
 
-    run_with(Options { hosts: 3, engines: vec![EngineKind::NEWEST; 3], ..Options::default() }, |cluster| {
+    run_with(Options { hosts: 4, engines: vec![EngineKind::NEWEST; 4], ..Options::default() }, |cluster| {
         cluster.form()?;
         only_switch(cluster.lan())?;
         far_side::start_unrecorded(cluster, &Vec::from_iter(records.iter().map(String::as_str)))?;
@@ -74,6 +87,8 @@ pub(crate) fn measure(runtime: &Runtime, many_rules: u16) -> Result<Vec<Section>
             network.create(runtime, cluster)?;
         }
         run_client(cluster.engine(0), OPEN)?;
+        run_client(cluster.engine(LEAST_HOST), OPEN)?;
+        cluster.hosts()[LEAST_HOST].netns.run("nft", &[LEAST_FILTER])?;
 
         let mut starts = Vec::new();
         for network in &networks {
@@ -221,7 +236,10 @@ fn traffic(cluster: &Cluster, networks: &[Enforced]) -> Result<Section> {
     ensure!(!tables(0)?.contains("bridge") && tables(1)?.contains("bridge"), "the wrong hosts have the filter");
 
     let open = |name, engine: &Docker| WayOut::open(name, cluster, engine.netns(OPEN)?, (public(5, false), 0).into());
-    let mut ways = vec![open("open, host without the filter".to_owned(), cluster.engine(0))?];
+    let mut ways = vec![
+        open("open, host without the filter".to_owned(), cluster.engine(0))?,
+        open("open, two bare lookups".to_owned(), cluster.engine(LEAST_HOST))?,
+    ];
     for network in networks {
         let engine = network.engine(cluster);
         ways.push(open(format!("open, beside {network}"), engine)?);
@@ -239,7 +257,8 @@ fn traffic(cluster: &Cluster, networks: &[Enforced]) -> Result<Section> {
             "A container calls a server behind the router, and one thread serves both ends. Each enforced network has a \
              host of its own. All rules select the container, for TCP and UDP. Most rules are addresses and prefixes, \
              half of them with a range of ports. Processor time in nanoseconds, medians of {ROUNDS} rounds in turn. \
-             Each ratio is over the first row."
+             Each ratio is over the first row. The second row is a lower bound for nftables: one lookup for the sender, \
+             and one for the call."
         ),
         header: vec!["", "path", "UDP packet", "ratio", "UDP round trip", "ratio", "connection", "ratio"],
         rows: rows(
