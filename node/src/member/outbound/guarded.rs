@@ -39,13 +39,16 @@ impl GuardedKernel {
         let passed = outbound.make_pass(member, Extent::Ports);
 
         let refusal = |pair: &Veth| {
+            // The plan can be older than the view, and an ended endpoint has no mode. So this test follows that of the mode.
+            let is_up = || match passed {
+                Ok(()) => outbound.progress.lock().has_own_port(&pair.port.name),
+                Err(_) => member.view().endpoints.get(&pair.endpoint).is_some_and(|endpoint| endpoint.is_up()),
+            };
+
             let text = match &passed {
-                // The plan can be older than the filter's view.
-                Ok(()) if !outbound.progress.lock().has_own_port(&pair.port.name) => {
-                    "its endpoint has ended".to_owned()
-                }
                 Err(error) if outbound.is_enforced(pair.endpoint) => format!("{}; {}", error.message, error.hint),
-                _ => return None,
+                _ if is_up() => return None,
+                _ => "its endpoint has ended".to_owned(),
             };
             let operation = format!("filter interface {}", pair.port.name);
             Some(KernelError::Netlink { operation, source: Refusal { errno: libc::ECANCELED, text } })
