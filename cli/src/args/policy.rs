@@ -1,7 +1,7 @@
 //! Arguments of `pontoon policy`. The daemon checks selectors and ports.
 
 use clap::builder::NonEmptyStringValueParser;
-use clap::{Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use pontoon_proto::v1::PolicyMode;
 
 use super::IfMissing;
@@ -65,6 +65,7 @@ pub(crate) enum PolicyCommand {
 
 /// Arguments of `pontoon policy allow`.
 #[derive(Debug, Args)]
+#[command(group = ArgGroup::new("servers").required(true))]
 pub(crate) struct AllowArgs {
     /// Name or id of the network
     #[arg(value_parser = NonEmptyStringValueParser::new())]
@@ -74,10 +75,10 @@ pub(crate) struct AllowArgs {
     #[arg(long, required = true, value_name = "TERM")]
     pub(crate) from: Vec<String>,
     /// Servers: the terms of --from, except outside; may be repeated
-    #[arg(long, required_unless_present = "out", value_name = "TERM")]
+    #[arg(long, group = "servers", value_name = "TERM")]
     pub(crate) to: Vec<String>,
     /// Target of an egress rule, in place of --to: a name, *.NAME, an address, a prefix, internet or host
-    #[arg(long, conflicts_with = "to", value_name = "TARGET", value_parser = not_empty)]
+    #[arg(long, group = "servers", value_name = "TARGET", value_parser = not_empty)]
     pub(crate) out: Option<String>,
     /// Port of the servers, such as 5432, 53/udp or 8000-8100; or icmp, vrrp or all; may be repeated [default: all]
     #[arg(long = "port", value_name = "PORT", value_delimiter = ',', value_parser = not_empty)]
