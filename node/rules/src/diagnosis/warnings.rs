@@ -89,7 +89,7 @@ codes! {
     EgressUnfiltered = "egress_unfiltered": "A container has a way out without egress rules",
     EgressFilter = "egress_filter": "A host cannot apply the egress rules",
     EgressNames = "egress_names": "A host cannot filter a container's queries",
-    EgressOldKernel = "egress_old_kernel": "The kernel is too old to filter all queries of a container",
+    EgressOldKernel = "egress_old_kernel": "The kernel is too old to filter all queries",
     EgressTableFull = "egress_table_full": "A table of the egress rules is full",
     HostNames = "host_names": "The host cannot resolve the names of a network",
     SettingIgnored = "setting_ignored": "A setting of a container has no effect",
