@@ -85,7 +85,12 @@ async fn list(
     output: &Output,
 ) -> Result<ListPoliciesResponse, Failure> {
     let request = ListPoliciesRequest { network: network.to_owned(), read: Some(read.into()) };
-    let answer = session.call(Kind::READ, "listing policies", session.policies().list_policies(request)).await?;
+    let mut answer = session.call(Kind::READ, "listing policies", session.policies().list_policies(request)).await?;
+
+    // An older daemon has no egress rules, and so tells no mode.
+    for policy in answer.policies.iter_mut().filter(|policy| policy.egress_mode == 0) {
+        policy.set_egress_mode(PolicyMode::Off);
+    }
 
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);
