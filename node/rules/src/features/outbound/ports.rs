@@ -113,7 +113,7 @@ struct DockerBinding {
     container_id: Option<String>,
     /// The engine's ids of the endpoints.
     endpoints: BTreeSet<String>,
-    /// Those of the endpoints that are on enforced networks.
+    /// Ids of the endpoints on enforced networks.
     enforced_ids: BTreeSet<String>,
     ports: BTreeMap<String, Option<Sender>>,
     is_leaving: bool,

@@ -115,7 +115,7 @@ pub(super) struct IpVersion {
     pub(super) excluded: Set,
     /// Tickets with the destinations that a rule has just allowed.
     passed: Set,
-    /// The same destinations without their ports.
+    /// Elements of `passed` without their protocols and ports.
     reached: Set,
 }
 
