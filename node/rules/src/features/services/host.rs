@@ -295,7 +295,7 @@ impl Host<'_> {
     ///
     /// `forward` sends each packet towards a link to `transit`. That chain accepts open connections, translated
     /// connections and the clients of `--route-for`, and drops the rest. While the host awaits its engine, only open
-    /// connections pass.
+    /// connections pass. Both directions accept open connections, so the first rule of `forward` only saves time.
     ///
     /// `output` sends each packet towards a link to `to_link`. That chain accepts translated connections, and
     /// everything through an exposed link. `pick0` refuses any other new connection.
@@ -332,6 +332,7 @@ impl Host<'_> {
     }}
     chain forward {{
         type filter hook forward priority 0; policy accept;
+        ct state established accept
         iifname "{links}" goto from_link
         oifname "{links}" goto transit
     }}

@@ -98,8 +98,11 @@ impl Inbound {
         table.extend(&targets(dialect), sockets);
 
         let others = dialect.only(&self.addresses).filter(|other| *other != own);
-        for (map, other) in other_addresses(dialect).iter().zip(others) {
+        for (position, (map, other)) in other_addresses(dialect).iter().zip(others).enumerate() {
             table.elements.insert(map.element([Value::Address(own)]), Some(Value::Address(other)));
+            if position > 0 {
+                table.extend(&multihomed(dialect), [[Value::Address(own)]]);
+            }
         }
     }
 }
@@ -128,13 +131,18 @@ fn other_addresses(dialect: &Dialect) -> [Set; 4] {
     ["other0", "other1", "other2", "other3"].map(|name| Set::map(name, dialect.address, dialect.address[0]))
 }
 
+/// Returns the set of the own addresses that have more than one other address.
+fn multihomed(dialect: &Dialect) -> Set {
+    Set::new("multihomed", dialect.address)
+}
+
 /// Adds the sets and the chains for all interfaces of a container.
 pub(super) fn add_rules(table: &mut Table, dialect: &Dialect, interfaces: &[InboundAddress<'_>]) {
     let Some(mtu) = interfaces.iter().map(|own| own.inbound.mtu).min() else { return };
     let has_all_rules = interfaces.iter().any(|own| !own.inbound.lacks_rules);
     let udp: Vec<IpAddr> = interfaces.iter().filter(|own| own.inbound.udp).map(|own| own.address).collect();
 
-    table.sets.extend([ingresses(dialect), gateways(dialect), targets(dialect)]);
+    table.sets.extend([ingresses(dialect), gateways(dialect), targets(dialect), multihomed(dialect)]);
     table.sets.extend(other_addresses(dialect));
 
     let request_rules = if has_all_rules { add_zones(table, dialect) } else { String::new() };
@@ -328,7 +336,8 @@ fn per_address(addresses: &[IpAddr], rule: &dyn Fn(&str, &IpAddr) -> String) -> 
 ///
 /// `deliver`:
 /// 1. Leaves a datagram alone unless a published port leads to its port.
-/// 2. Tries each other address, and goes to `connected` if a socket is bound there.
+/// 2. Tries each other address, and goes to `connected` if a socket is bound there. Most containers have only one, and
+///    end early. A set tells which, because other rules would need a new table, without the stored flows.
 /// 3. Restores the own address.
 ///
 /// `connected`:
@@ -339,12 +348,11 @@ fn add_delivery(table: &mut Table, dialect: &Dialect) -> &'static str {
     let to_own = format!("{ip} daddr set ct reply {ip} saddr");
 
     let try_others = |verdict: &str| {
-        let rules = other_addresses(dialect)
-            .map(|map| format!("\n        {to_own} map @{} socket wildcard 0 {verdict}", map.name));
-        rules.concat()
+        other_addresses(dialect).map(|map| format!("\n        {to_own} map @{} socket wildcard 0 {verdict}", map.name))
     };
-    let find_other = try_others("goto connected");
-    let take_other = try_others("accept");
+    let [find_first, further @ ..] = try_others("goto connected");
+    let find_further = further.concat();
+    let take_other = try_others("accept").concat();
 
     table.rules += &format!(
         "
@@ -352,7 +360,8 @@ fn add_delivery(table: &mut Table, dialect: &Dialect) -> &'static str {
         {to_own} socket wildcard 0 accept{take_other}
     }}
     chain deliver {{
-        {ip} daddr . meta l4proto . th dport != @targets accept{find_other}
+        {ip} daddr . meta l4proto . th dport != @targets accept{find_first}
+        ct reply {ip} saddr != @multihomed {to_own} accept{find_further}
         {to_own}
     }}"
     );
