@@ -223,3 +223,28 @@ fn a_host_with_cable_and_wifi_in_one_lan_gets_its_packets_on_both() -> Result<()
         cluster.pinger(&client, &attached)?.lost_nothing(20).map(drop)
     })
 }
+
+/// Without `rp_filter`, the card answers ARP for the address of its macvlan.
+#[test]
+fn a_host_with_its_address_on_a_macvlan_gets_its_packets_on_the_card_before_release() -> Result<()> {
+    on_hosts(2, |cluster| {
+        let host = &cluster.hosts()[1];
+        host.netns.ip(&format!("address flush dev {LAN_INTERFACE}"))?;
+        host.netns.ip(&format!("link add mac0 link {LAN_INTERFACE} up type macvlan mode bridge"))?;
+        host.netns.ip(&format!("address add {}/24 dev mac0", host.address))?;
+        for name in ["all", LAN_INTERFACE] {
+            host.netns.run("sysctl", &[&format!("net.ipv4.conf.{name}.rp_filter=0")])?;
+        }
+
+        let card = "02:00:00:00:00:78";
+        host.netns.ip(&format!("link set {LAN_INTERFACE} address {card}"))?;
+        let neighbour = format!("neighbour replace {} lladdr {card} dev {LAN_INTERFACE}", host.address);
+        cluster.hosts()[0].netns.ip(&neighbour)?;
+
+        cluster.form()?;
+        cluster.cli(0).run("network create n")?;
+        let (client, _) = cluster.attached(0, "c1", "n")?;
+        let (_server, attached) = cluster.attached(1, "c2", "n")?;
+        wait_for("a ping", SOON, || client.netns.reaches(attached.addresses[0], 1))
+    })
+}

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_route::link::InfoKind;
+use pontoon_rules::dataplane::firewall::SidePaths;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_store::model::object::{Family, HostRoute};
@@ -39,7 +40,7 @@ const DOCKER_ID_DIGITS: usize = 12;
 /// When the kernel cannot be read.
 pub fn facts_now(names: &KernelNames, before: &HostFacts, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
     let mut host = Netlink::open().map_err(|error| KernelError::netlink("open a netlink socket")(error.into()))?;
-    let facts = gather(&mut host, names, before.opened.clone(), before.docker_user, vtep)?;
+    let (facts, _) = gather(&mut host, names, before.opened.clone(), before.docker_user, vtep)?;
 
     let HostFacts { unguarded, guard_gap, forged, .. } = before.clone();
     Ok(HostFacts { unguarded, guard_gap, forged, ..facts })
@@ -53,7 +54,7 @@ pub(super) fn gather(
     opened: BTreeSet<(Family, String)>,
     docker_user: bool,
     vtep: Option<IpAddr>,
-) -> Result<HostFacts, KernelError> {
+) -> Result<(HostFacts, SidePaths), KernelError> {
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
     let mut routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
     routes.retain(|route| route.table != Some(names.group()));
@@ -91,7 +92,23 @@ pub(super) fn gather(
     underlay.extend(addresses.iter().filter(|seen| is_vtep(seen, vtep)).map(|seen| seen.index));
     facts.inside = interfaces.inside_bridges(&underlay).map(|bridge| bridge.name.clone()).collect();
     facts.openable = openable(&facts, routed)?;
-    Ok(facts)
+
+    let paths = side_paths(host, &facts.routes, &interfaces.links);
+    Ok((facts, paths.map_err(KernelError::netlink("find the card of a macvlan"))?))
+}
+
+/// Returns the side paths of the routes, and of each macvlan among the links.
+fn side_paths(host: &mut Netlink, routes: &[HostRoute], links: &BTreeMap<u32, Link>) -> Result<SidePaths, Refusal> {
+    let mut paths = SidePaths::of(routes);
+
+    for macvlan in links.values().filter(|link| link.is(&InfoKind::MacVlan) && link.peer_netns.is_none()) {
+        if let Some(index) = macvlan.peer_index
+            && let Some(card) = link::at(host, index)?
+        {
+            paths.add_pair([&macvlan.name, &card.name]);
+        }
+    }
+    Ok(paths)
 }
 
 fn is_vtep(seen: &SeenAddress, vtep: Option<IpAddr>) -> bool {

@@ -39,7 +39,7 @@ pub(super) struct Link {
     pub(super) group: u32,
     /// Index of the bridge.
     pub(super) master: Option<u32>,
-    /// Index of the veth peer, in the peer's namespace.
+    /// Index of the veth peer or of the macvlan's card, in that link's namespace.
     pub(super) peer_index: Option<u32>,
     /// Id of the namespace of the link's socket or veth peer. `None`: the link's own namespace.
     pub(super) peer_netns: Option<i32>,

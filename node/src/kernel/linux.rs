@@ -361,8 +361,8 @@ impl Kernel for Linux {
     fn facts(&mut self, vtep: Option<IpAddr>) -> Result<HostFacts, KernelError> {
         self.opened.extend(self.host_tables.opened()?);
         let docker_user = self.host_tables.has_docker_user()?;
-        let facts = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
-        self.side_paths = SidePaths::of(&facts.routes);
+        let (facts, side_paths) = facts::gather(&mut self.host, &self.names, self.opened.clone(), docker_user, vtep)?;
+        self.side_paths = side_paths;
 
         self.adopt()?;
         let GuardSupport { unguarded, gap: guard_gap, unpoliced } = self.guard_support().clone();

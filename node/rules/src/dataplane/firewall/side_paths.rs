@@ -21,6 +21,13 @@ impl SidePaths {
         Self(interfaces.into_values().filter(|same| same.len() > 1).collect())
     }
 
+    /// Adds two interfaces on one wire. The card of a macvlan answers ARP even without an address and a route.
+    pub fn add_pair(&mut self, names: [&str; 2]) {
+        if names.into_iter().all(is_plain) {
+            self.0.insert(names.map(str::to_owned).into());
+        }
+    }
+
     /// Returns the verdict on a packet that arrives by another interface than the route to its source.
     pub(super) fn verdict(&self) -> &'static str {
         if self.0.is_empty() { "drop" } else { "jump side_paths" }
@@ -68,5 +75,15 @@ mod tests {
         for other in [("192.168.2.0/24", "wlan0"), ("192.168.1.0/24", "table 7"), ("192.168.1.0/24", "wlan*")] {
             assert_eq!(chain([("192.168.1.0/24", "eth0"), other]), "", "{other:?}");
         }
+    }
+
+    #[test]
+    fn a_pair_needs_no_route_but_plain_names() {
+        let mut paths = SidePaths::default();
+        paths.add_pair(["mac*", "eth0"]);
+        assert_eq!(paths.verdict(), "drop");
+
+        paths.add_pair(["mac0", "eth0"]);
+        assert!(paths.chain().contains(r#"iifname "eth0" fib saddr oifname "mac0" return"#));
     }
 }
