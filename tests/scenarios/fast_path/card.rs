@@ -180,9 +180,16 @@ fn kills_and_switches_lose_nothing_before_release() -> Result<()> {
 }
 
 /// A change of the first host, the command that undoes the change, and the level and the words of its finding.
-const OBSTACLES: [[&str; 4]; 7] = [
+const OBSTACLES: [[&str; 4]; 9] = [
     ["ip route add $peer dev $card mtu 1400", "ip route del $peer", "ok", "for h2: the route has only MTU 1400"],
     ["ip route add $peer dev $card table 7; ip rule add table 7", "ip rule del table 7", "ok", "a routing rule"],
+    [
+        "ip route add $peer dev $card table 9; ip rule add fwmark 9 table 9",
+        "ip rule del table 9",
+        "ok",
+        "a routing rule",
+    ],
+    ["ip rule add tos 0x10 table 8", "ip rule del table 8", "warning", "a routing rule"],
     ["ip rule add dport 4789 table 8", "ip rule del table 8", "warning", "a routing rule"],
     ["ip route add $peer nexthop dev $card nexthop via $peer", "ip route del $peer", "ok", "several next hops"],
     ["ip xfrm policy add dst $peer dir out", "ip xfrm policy flush", "warning", "IPsec"],
@@ -217,6 +224,8 @@ fn each_obstacle_leads_to_the_stack_before_release() -> Result<()> {
         for (host, change) in [
             (0, format!("ip link del {lift}")),
             (0, format!("ip link set {lift} down")),
+            // Tailscale has this rule, which leads to the same route.
+            (0, "ip rule add fwmark 0x80000/0xff0000 table main".to_owned()),
             (0, "ip neigh flush dev $card".to_owned()),
             (1, "sysctl -w net.ipv4.conf.all.arp_notify=1; ip link set $card address 02:00:00:00:00:09".to_owned()),
         ] {
@@ -227,6 +236,21 @@ fn each_obstacle_leads_to_the_stack_before_release() -> Result<()> {
         // A gateway that does not exist shows that the packets follow the route.
         sh(cluster, 0, "ip route add $peer via 192.168.140.99")?;
         wait_for("the new route", SOON, || round_trip(&pair.sockets).err().context("the datagrams still arrive"))?;
+        Ok(())
+    })
+}
+
+#[test]
+fn doctor_names_the_offloads_that_it_needs_before_release() -> Result<()> {
+    with_cards(|cluster, pair| {
+        carries(cluster, &pair.sockets, [true; 2])?;
+        sh(cluster, 0, "ethtool -K $card tx-udp_tnl-csum-segmentation off")?;
+        crate::doctor::is_well(cluster, 0)?;
+
+        for offload in ["tx-udp_tnl-segmentation", "tx-tcp-segmentation"] {
+            sh(cluster, 0, &format!("ethtool -K $card {offload} off"))?;
+            finds(cluster, 0, "speed", "ok", LAN_INTERFACE, &[&format!("has {offload} off")])?;
+        }
         Ok(())
     })
 }

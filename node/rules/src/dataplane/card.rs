@@ -1,7 +1,7 @@
 //! Conditions of the fast card, which wraps and unwraps VXLAN past the host's stack. The stack keeps each packet that it
 //! might treat in another way (docs/decisions/fast-path.md).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::Ipv4Addr;
 
@@ -18,12 +18,14 @@ pub struct CardFacts {
     pub has_filter: bool,
     /// True if the host has a policy of IPsec.
     pub has_ipsec: bool,
-    /// True if a routing rule selects packets by protocol or port.
-    pub routes_by_port: bool,
+    /// True if a routing rule selects packets by protocol, port or type of service.
+    pub routes_by_header: bool,
+    /// Marks that routing rules name. The host's firewall could give each of them to a VXLAN packet.
+    pub marks: BTreeSet<u32>,
 }
 
 /// The host's route from its data address to a peer.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct PeerRoute {
     /// Index of the outgoing interface.
     pub interface: Option<u32>,
@@ -86,6 +88,13 @@ impl Default for CardReport {
     }
 }
 
+impl CardReport {
+    /// Returns whether the card carries the packets of any peer.
+    pub fn is_in_use(&self) -> bool {
+        self.peers.as_ref().is_ok_and(|hops| hops.values().any(Result::is_ok))
+    }
+}
+
 impl CardFacts {
     /// Returns the obstacle for all peers.
     pub fn obstacle(&self) -> Option<CardObstacle> {
@@ -93,19 +102,26 @@ impl CardFacts {
             (!self.is_plain, CardObstacle::Stacked),
             (self.has_filter, CardObstacle::Filter),
             (self.has_ipsec, CardObstacle::Ipsec),
-            (self.routes_by_port, CardObstacle::PolicyRouting),
+            (self.routes_by_header, CardObstacle::PolicyRouting),
         ];
         obstacles.into_iter().find_map(|(applies, obstacle)| applies.then_some(obstacle))
     }
 
     /// Returns the neighbour that gets the packets to a peer. The card then also takes the packets from that peer: they
-    /// arrive by the route to their source, as the firewall's table demands.
-    pub fn next_hop(&self, peer: Ipv4Addr, route: &PeerRoute) -> Result<Ipv4Addr, CardObstacle> {
+    /// arrive by the route to their source, as the firewall's table demands. `route_for` gives the route for a mark.
+    pub fn next_hop(
+        &self,
+        peer: Ipv4Addr,
+        mut route_for: impl FnMut(u32) -> PeerRoute,
+    ) -> Result<Ipv4Addr, CardObstacle> {
+        let route = route_for(0);
+
         match route.mtu {
             _ if route.is_unusual => Err(CardObstacle::UnusualRoute),
             _ if route.interface != Some(self.index) => Err(CardObstacle::OtherInterface),
             _ if !route.is_in_main_table => Err(CardObstacle::PolicyRouting),
             Some(mtu) if mtu < self.mtu => Err(CardObstacle::Narrow(mtu)),
+            _ if self.marks.iter().any(|mark| route_for(*mark) != route) => Err(CardObstacle::PolicyRouting),
             _ => Ok(route.gateway.unwrap_or(peer)),
         }
     }
@@ -136,7 +152,7 @@ mod tests {
 
     #[test]
     fn only_a_plain_route_through_the_card_has_a_next_hop() {
-        let card = CardFacts { index: 2, mtu: 1500, is_plain: true, ..CardFacts::default() };
+        let card = CardFacts { index: 2, mtu: 1500, is_plain: true, marks: [9].into(), ..CardFacts::default() };
         let [peer, router] = [7, 1].map(|host| Ipv4Addr::new(192, 0, 2, host));
         let plain = PeerRoute { interface: Some(2), is_in_main_table: true, ..PeerRoute::default() };
 
@@ -148,9 +164,21 @@ mod tests {
             (PeerRoute { is_in_main_table: false, ..plain }, Err(CardObstacle::PolicyRouting)),
             (PeerRoute { is_unusual: true, ..plain }, Err(CardObstacle::UnusualRoute)),
         ] {
-            assert_eq!(card.next_hop(peer, &route), expected, "{route:?}");
+            assert_eq!(card.next_hop(peer, |_| route.clone()), expected, "{route:?}");
         }
+
+        let by_mark = |mark| PeerRoute { gateway: (mark == 9).then_some(router), ..plain };
+        assert_eq!(card.next_hop(peer, by_mark), Err(CardObstacle::PolicyRouting));
         assert_eq!(card.obstacle(), None);
         assert_eq!(CardFacts { is_plain: false, ..card }.obstacle(), Some(CardObstacle::Stacked));
+    }
+
+    #[test]
+    fn a_card_is_in_use_only_with_a_next_hop() {
+        let peer = Ipv4Addr::new(192, 0, 2, 7);
+        let with = |hop| CardReport { peers: Ok([(peer, hop)].into()), ..CardReport::default() };
+
+        assert!(with(Ok(peer)).is_in_use());
+        assert!(!with(Err(CardObstacle::OtherInterface)).is_in_use());
     }
 }

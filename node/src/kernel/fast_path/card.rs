@@ -250,8 +250,8 @@ impl CardState {
             if let IpAddr::V4(peer) = *member
                 && peer != address
             {
-                let route = host::route(&mut self.host, address, peer).unwrap_or_default();
-                hops.insert(peer, facts.next_hop(peer, &route));
+                let route_for = |mark| host::route(&mut self.host, address, peer, mark).unwrap_or_default();
+                hops.insert(peer, facts.next_hop(peer, route_for));
             }
         }
         let usable = hops.iter().filter_map(|(peer, hop)| Some((peer.octets(), hop.as_ref().ok()?.octets())));

@@ -15,6 +15,8 @@ use crate::dataplane::fast_path::Obstacle;
 const SEGMENTATION: &str = "tx-udp_tnl-segmentation";
 /// As [`SEGMENTATION`], for packets with a UDP checksum.
 const CHECKSUM_SEGMENTATION: &str = "tx-udp_tnl-csum-segmentation";
+/// Offload that both others need. The kernel switches it off together with the offload of checksums.
+const TCP_SEGMENTATION: &str = "tx-tcp-segmentation";
 
 /// UDP checksums in the VXLAN packets of a host.
 #[doc(hidden)]
@@ -22,7 +24,7 @@ const CHECKSUM_SEGMENTATION: &str = "tx-udp_tnl-csum-segmentation";
 pub enum UdpChecksums {
     /// The packets have checksums, as by default.
     On,
-    /// The daemon's option is off.
+    /// The daemon's option is off, or a fast card sends the packets.
     Off,
     /// The underlay has IPv6.
     Required,
@@ -40,7 +42,8 @@ struct UsefulOffload {
 const SEGMENTATION_COST: &str = "TCP between hosts takes up to 3.8 times the processor time";
 
 /// Further offloads that `pontoon doctor` reports.
-const OFFLOADS: [UsefulOffload; 3] = [
+const OFFLOADS: [UsefulOffload; 4] = [
+    UsefulOffload { names: &[TCP_SEGMENTATION], cost: "the processor segments TCP itself, also inside VXLAN" },
     UsefulOffload {
         names: &["tx-checksum-ip-generic", "tx-checksum-ipv4"],
         cost: "the processor computes checksums and segments TCP itself",
@@ -136,8 +139,8 @@ pub fn offloads_for(interface: &str, features: &[Offload], checksums: UdpChecksu
     let names: &[&str] = if checksums == UdpChecksums::Off { &[SEGMENTATION] } else { &[CHECKSUM_SEGMENTATION] };
     let mut found = describe(interface, features, UsefulOffload { names, cost: SEGMENTATION_COST });
 
-    if checksums == UdpChecksums::On && is_on(SEGMENTATION) == Some(true) && is_on(CHECKSUM_SEGMENTATION) == Some(false)
-    {
+    let segments_plain = is_on(SEGMENTATION) == Some(true) && is_on(TCP_SEGMENTATION) != Some(false);
+    if checksums == UdpChecksums::On && segments_plain && is_on(CHECKSUM_SEGMENTATION) == Some(false) {
         let evidence = format!("{interface} segments VXLAN only without UDP checksums: {SEGMENTATION_COST}");
         let cure = "set vxlan_checksums = \"off\" in /etc/pontoon/pontoon.toml, and restart pontoond";
         found.push(Finding::warning(Check::Speed, evidence, cure).about(interface));
@@ -208,5 +211,15 @@ mod tests {
         assert!(has_cure(true, false, UdpChecksums::On));
         assert!(!has_cure(true, true, UdpChecksums::On) && !has_cure(false, false, UdpChecksums::On));
         assert!(!has_cure(true, false, UdpChecksums::Off) && !has_cure(true, false, UdpChecksums::Required));
+    }
+
+    #[test]
+    fn the_option_is_no_cure_for_a_card_that_segments_no_tcp() {
+        let features = [(SEGMENTATION, true), (CHECKSUM_SEGMENTATION, false), (TCP_SEGMENTATION, false)];
+        let found =
+            offloads("eth0", &features.map(|(name, on)| Offload { name: name.to_owned(), on, changeable: true }));
+
+        assert!(found.iter().all(|finding| finding.cure.is_empty()), "{found:?}");
+        assert!(found.iter().any(|finding| finding.evidence.ends_with("ethtool -K eth0 tx-tcp-segmentation on")));
     }
 }

@@ -5,7 +5,7 @@ use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
 
 use aya::programs::{ProgramError, SchedClassifier, TcAttachType};
-use netlink_packet_core::NLM_F_REQUEST;
+use netlink_packet_core::{NLM_F_REQUEST, Nla};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::RouteNetlinkMessage::{GetRoute, GetRule, NewRoute, NewRule};
 use netlink_packet_route::link::InfoKind;
@@ -29,6 +29,9 @@ const CHECK_INTERVAL_MS: u16 = 1000;
 /// Minimum time between two checks in milliseconds, for a host whose routes change all the time.
 const CHECK_PAUSE_MS: u16 = 20;
 
+// From linux/fib_rules.h.
+const FRA_DSCP: u16 = 25;
+
 // From linux/xfrm.h.
 const XFRM_MSG_GETSPDINFO: u16 = 0x25;
 const XFRMA_SPD_INFO: u16 = 1;
@@ -39,6 +42,8 @@ pub(super) fn card(netlink: &mut Netlink, name: &str) -> Result<Option<CardFacts
     let Some(card) = link::find(netlink, name).map_err(failed("find the card"))? else { return Ok(None) };
     // The driver of a real card names no kind. A host that is a container has a veth.
     let is_card = card.mac.is_some() && matches!(card.kind, None | Some(InfoKind::Veth));
+    let rules = rules(netlink).map_err(failed("list the routing rules for the card"))?;
+    let mark = |one: &RuleAttribute| if let RuleAttribute::FwMark(mark) = one { Some(*mark) } else { None };
 
     Ok(Some(CardFacts {
         index: card.index,
@@ -46,7 +51,8 @@ pub(super) fn card(netlink: &mut Netlink, name: &str) -> Result<Option<CardFacts
         is_plain: is_card && card.master.is_none(),
         has_filter: filter::has_any(netlink, Hook::Ingress(card.index)).map_err(failed("list the tc filters"))?,
         has_ipsec: has_ipsec().map_err(failed("count the IPsec policies for the card"))?,
-        routes_by_port: routes_by_port(netlink).map_err(failed("list the routing rules for the card"))?,
+        routes_by_header: rules.iter().any(reads_header),
+        marks: rules.iter().flat_map(|rule| &rule.attributes).filter_map(mark).collect(),
     }))
 }
 
@@ -87,27 +93,35 @@ fn has_ipsec() -> io::Result<bool> {
     Ok(counters.ok_or(io::ErrorKind::InvalidData)?.iter().any(|byte| *byte != 0))
 }
 
-/// Returns whether a rule of `ip -4 rule` names a protocol or a port.
-fn routes_by_port(netlink: &mut Netlink) -> Result<bool, Refusal> {
-    use RuleAttribute::{DestinationPortRange, IpProtocol, SourcePortRange};
-
+/// `ip -4 rule`
+fn rules(netlink: &mut Netlink) -> Result<Vec<RuleMessage>, Refusal> {
     let mut request = RuleMessage::default();
     request.header.family = AddressFamily::Inet;
-    let selects = |one: &RuleAttribute| matches!(one, IpProtocol(_) | SourcePortRange(_) | DestinationPortRange(_));
 
-    let rules = netlink.dump(&GetRule(request))?;
-    Ok(rules.iter().any(|rule| matches!(rule, NewRule(rule) if rule.attributes.iter().any(selects))))
+    let answers = netlink.dump(&GetRule(request))?.into_iter();
+    Ok(answers.filter_map(|answer| if let NewRule(rule) = answer { Some(rule) } else { None }).collect())
 }
 
-/// Returns the route to a peer: `ip route get PEER from ADDRESS`, with and without `fibmatch`. Only the first answer shows
-/// several next hops, and only the second answer has what the kernel has learned. `None`: the host has no route.
-pub(super) fn route(netlink: &mut Netlink, from: Ipv4Addr, peer: Ipv4Addr) -> Option<PeerRoute> {
+/// Returns whether a rule names a protocol, a port or a type of service.
+fn reads_header(rule: &RuleMessage) -> bool {
+    use RuleAttribute::{DestinationPortRange, IpProtocol, SourcePortRange};
+
+    let selects = |one: &RuleAttribute| {
+        matches!(one, IpProtocol(_) | SourcePortRange(_) | DestinationPortRange(_)) || one.kind() == FRA_DSCP
+    };
+    rule.header.tos != 0 || rule.attributes.iter().any(selects)
+}
+
+/// Returns the route to a peer: `ip route get PEER from ADDRESS mark MARK`, with and without `fibmatch`. Only the first
+/// answer shows several next hops, and only the second answer has what the kernel has learned. `None`: no route exists.
+pub(super) fn route(netlink: &mut Netlink, from: Ipv4Addr, peer: Ipv4Addr, mark: u32) -> Option<PeerRoute> {
     let mut request = RouteMessage::default();
     request.header.address_family = AddressFamily::Inet;
     request.header.source_prefix_length = Ipv4Addr::BITS as u8;
     request.header.destination_prefix_length = Ipv4Addr::BITS as u8;
     request.attributes.push(RouteAttribute::Source(RouteAddress::Inet(from)));
     request.attributes.push(RouteAttribute::Destination(RouteAddress::Inet(peer)));
+    request.attributes.push(RouteAttribute::Mark(mark));
 
     let mut route = PeerRoute::default();
     let mtu = |metric: RouteMetric| if let RouteMetric::Mtu(mtu) = metric { Some(mtu) } else { None };
