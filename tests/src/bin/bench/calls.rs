@@ -46,7 +46,8 @@ pub(crate) fn measure(engines: &[EngineKind]) -> Result<Section> {
         how: format!(
             "Two runs of `docker run` differ by more than a driver takes. A proxy on the plugin socket therefore adds \
              up the time for which the engine waits for the driver, in all calls of one `docker run -d`. The host is the \
-             only voter of two nodes. Milliseconds, medians of {STARTS} starts."
+             only voter of two nodes. The first two rows of an engine repeat a name. Before that name gets its \
+             address back, the daemon asks the engine which container starts. Milliseconds, medians of {STARTS} starts."
         ),
         header: vec!["engine", "container", "Pontoon", "minimal driver", "difference"],
         rows,

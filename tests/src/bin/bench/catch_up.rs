@@ -75,12 +75,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
         })?);
         load.stop(runtime)
     })?;
-    let whole = seen.first().map_or(0.0, Seen::per_second);
-    let row = |seen: &Seen| {
-        let of_whole = if whole > 0.0 { 100.0 * seen.per_second() / whole } else { 0.0 };
-        let cells = [seen.took.as_secs_f64(), seen.per_second(), of_whole].map(number);
-        [vec![seen.what.to_owned()], cells.to_vec()].concat()
-    };
+    let row = |seen: &Seen| vec![seen.what.to_owned(), number(seen.took.as_secs_f64()), number(seen.per_second())];
     Ok(Section {
         title: "A member that has missed 100,000 entries, or lost its disk",
         how: format!(
@@ -90,7 +85,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
              node is removed from the cluster. After {MISSED} more entries, the node joins again. The time is from \
              the start of the process until the node has applied all entries that the leader had a moment before."
         ),
-        header: vec!["while", "s", "writes/s", "% of the first"],
+        header: vec!["while", "s", "writes/s"],
         rows: seen.iter().map(row).collect(),
     })
 }

@@ -6,7 +6,7 @@ use anyhow::{Context, Result};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Options, run_with};
 use pontoon_tests::{Section, elapse};
 
-use crate::stats::{ms, number, percentile, ratio};
+use crate::stats::{median, ms, number, ratio_of_medians};
 use crate::usage::Usage;
 
 /// Numbers of containers on the host.
@@ -44,8 +44,9 @@ pub(crate) fn measure() -> Result<Section> {
                 format!("idle after `{start}`, % of a core"),
                 "one foreign event a second, % of a core more".to_owned(),
             ];
-            let row = |(name, (few, many))| vec![name, number(few), number(many), ratio(many, few)];
-            rows.extend(names.into_iter().zip(few.into_iter().zip(many)).map(row));
+            rows.extend(
+                names.into_iter().zip(few.into_iter().zip(many)).map(|(name, (few, many))| row(name, &few, &many)),
+            );
             Ok(())
         })?;
     }
@@ -62,8 +63,14 @@ pub(crate) fn measure() -> Result<Section> {
     })
 }
 
-/// Adds containers, and returns the figures of the rows.
-fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> Result<[f64; 4]> {
+/// Returns a row. A single measurement has no spread, and so gets no ratio.
+fn row(name: String, few: &[f64], many: &[f64]) -> Vec<String> {
+    let ratio = if few.len() > 1 { ratio_of_medians(many, few) } else { String::new() };
+    vec![name, number(median(few)), number(median(many)), ratio]
+}
+
+/// Adds containers, and returns the measurements of each row.
+fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> Result<[Vec<f64>; 4]> {
     let size = added.end;
     added.into_iter().try_for_each(|number| start(cluster, kind, &format!("c{number}")))?;
     elapse(CALM * 4);
@@ -75,10 +82,7 @@ fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> 
             Kind::Docker => cluster.engine(0).docker(&format!("rm -f {name}")).map(drop),
         })?);
     }
-    let [started, ended] = times.map(|mut times| {
-        times.sort_unstable();
-        ms(percentile(&times, 50))
-    });
+    let [started, ended] = times.map(|times| times.into_iter().map(ms).collect());
     let second = Duration::from_secs(1);
     let idle = cost(cluster, second * PERIOD, |_| Ok(()))?;
     let mut busy = Duration::ZERO;
@@ -88,7 +92,7 @@ fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> 
         busy += cost(cluster, second, |cluster| event(cluster).map(drop))?;
     }
     let share = |time: Duration| time.div_duration_f64(second * PERIOD) * 100.0;
-    Ok([started, ended, share(idle), share(busy.saturating_sub(idle))])
+    Ok([started, ended, vec![share(idle)], vec![share(busy.saturating_sub(idle))]])
 }
 
 fn start(cluster: &mut Cluster, kind: Kind, name: &str) -> Result<()> {

@@ -113,8 +113,12 @@ enum Part {
     Path,
     /// The fast card, and cards with fewer offloads, compared with a routed layout
     Cards,
-    /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm; changes of backends
+    /// Processor time of packets, compared with the last release
+    ReleasePath,
+    /// Services and published ports, compared with direct connections, Docker's `-p` and Swarm
     Services,
+    /// Time until a drain is in the kernel of 100 clients
+    Drain,
     /// Enforced networks with 10 and 1,000 rules, compared with open networks; the time of a new rule
     Policy,
     /// Packets, connections, names and `docker run` under 10 and 10,000 egress rules, compared with an open network
@@ -217,7 +221,9 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         Part::Tls => vec![tls::measure(runtime)?],
         Part::Path => path::measure(scope)?,
         Part::Cards => path::cards::measure(scope)?,
-        Part::Services => services::measure(runtime)?,
+        Part::ReleasePath => vec![path::beside_release(line.release.program()?)?],
+        Part::Services => vec![services::measure(runtime)?],
+        Part::Drain => vec![services::changes::measure(runtime)?],
         Part::Policy => policy::measure(runtime)?,
         Part::Egress => egress::measure(runtime, line.rules)?,
         Part::Program => vec![program::measure(runtime)?],

@@ -13,7 +13,7 @@ use tokio::task::JoinSet;
 use crate::Scope;
 use crate::etcd::Etcd;
 use crate::heartbeats::Heartbeats;
-use crate::stats::{median, number, per_second, ratio, ratio_of_medians};
+use crate::stats::{median, number, per_second, ratio_of_medians};
 use crate::usage::Usage;
 use crate::writer::{VALUE_BYTES, Writer};
 use pontoon_tests::{Section, elapse};
@@ -56,8 +56,7 @@ pub(crate) fn measure(runtime: &Runtime, scope: Scope) -> Result<Section> {
         let pairs = pairs(cluster, &etcd, runtime)?;
         rows.extend(idle(&pairs[..2], heartbeats.pids())?);
         heartbeats.stop()?;
-        rows.extend(look(&pairs[..2], "idle")?);
-        rows.push(all_resident(&pairs)?);
+        rows.extend(look(&pairs, "idle")?);
         if scope == Scope::Headlines {
             return Ok(());
         }
@@ -70,7 +69,7 @@ pub(crate) fn measure(runtime: &Runtime, scope: Scope) -> Result<Section> {
                 continue;
             }
             cluster.wait_same_state()?;
-            rows.extend(look(&pairs[..1], &format!("after {} writes", round * CLIENTS as u64 * WRITES))?);
+            rows.extend(look(&pairs, &format!("after {} writes", round * CLIENTS as u64 * WRITES))?);
         }
         Ok(())
     })?;
@@ -101,10 +100,6 @@ fn pairs(cluster: &mut Cluster, etcd: &Etcd, runtime: &Runtime) -> Result<[Pair;
     Ok([("leader", after(0)?), ("follower", after(1)?), ("follower", after(2)?)])
 }
 
-fn row(name: String, [ours, theirs]: [f64; 2], alone: Option<f64>) -> Vec<String> {
-    vec![name, number(ours), number(theirs), ratio(ours, theirs), alone.map(number).unwrap_or_default()]
-}
-
 /// Returns the rows with the processor time and the wake-ups. `alone` has a process of [`Heartbeats`] for each pair.
 fn idle(pairs: &[Pair], alone: [Pid; 2]) -> Result<Vec<Vec<String>>> {
     let read = |at: usize| {
@@ -120,30 +115,29 @@ fn idle(pairs: &[Pair], alone: [Pid; 2]) -> Result<Vec<Vec<String>>> {
         let shares = used.map(|used| used.time.div_duration_f64(IDLE) * 100.0);
         let wake_ups = used.map(|used| per_second(used.wake_ups, IDLE));
         for (what, [ours, theirs, alone]) in [("% of a core", shares), ("wake-ups/s", wake_ups)] {
-            rows.push(row(format!("idle: {role}, {what}"), [ours, theirs], Some(alone)));
+            rows.push(vec![
+                format!("idle: {role}, {what}"),
+                number(ours),
+                number(theirs),
+                String::new(),
+                number(alone),
+            ]);
         }
     }
     Ok(rows)
 }
 
-/// Returns the rows with the memory.
-fn look(pairs: &[Pair], when: &str) -> Result<Vec<Vec<String>>> {
-    let mut rows = Vec::new();
-    for (role, [ours, theirs]) in pairs {
-        let memory = [Memory::of(*ours)?, Memory::of(*theirs)?];
-        rows.push(row(format!("{when}: {role}, resident MB"), memory.map(|memory| memory.rss), None));
-        rows.push(row(format!("{when}: {role}, private MB"), memory.map(|memory| memory.private), None));
-    }
-    Ok(rows)
-}
+/// Returns the rows with the medians of the nodes' memory.
+fn look(pairs: &[Pair], when: &str) -> Result<[Vec<String>; 2]> {
+    let read = |side: usize| pairs.iter().map(|(_, pids)| Memory::of(pids[side])).collect::<Result<Vec<_>>>();
+    let sides = [read(0)?, read(1)?];
 
-/// Returns the row with the median of the nodes' resident memory.
-fn all_resident(pairs: &[Pair]) -> Result<Vec<String>> {
-    let of = |side: usize| pairs.iter().map(|(_, pids)| Ok(Memory::of(pids[side])?.rss)).collect::<Result<Vec<_>>>();
-    let (ours, theirs) = (of(0)?, of(1)?);
-
-    let name = "idle: median node, resident MB".to_owned();
-    Ok(vec![name, number(median(&ours)), number(median(&theirs)), ratio_of_medians(&ours, &theirs), String::new()])
+    let row = |kind: &str, size: fn(&Memory) -> f64| {
+        let [ours, theirs] = sides.each_ref().map(|nodes| nodes.iter().map(size).collect::<Vec<_>>());
+        let name = format!("{when}: median node, {kind} MB");
+        vec![name, number(median(&ours)), number(median(&theirs)), ratio_of_medians(&ours, &theirs), String::new()]
+    };
+    Ok([row("resident", |memory| memory.rss), row("private", |memory| memory.private)])
 }
 
 /// Sends the same number of writes to Pontoon, then to etcd.

@@ -90,6 +90,50 @@ pub(crate) fn measure(scope: Scope) -> Result<Vec<Section>> {
     Ok(sections)
 }
 
+/// Compares the default path with that of an earlier daemon.
+pub(crate) fn beside_release(program: &'static str) -> Result<Section> {
+    let daemon = DaemonOptions { program: Some(program), ..DaemonOptions::default() };
+    let mut measured = None;
+    run_with(Options { daemon, ..peers::hosts() }, |released| {
+        run_with(peers::hosts(), |current| {
+            measured = Some(compare_releases(current, released)?);
+            Ok(())
+        })
+    })?;
+    measured.context("the clusters have not run")
+}
+
+fn compare_releases(current: &mut Cluster, released: &mut Cluster) -> Result<Section> {
+    let mut paths = Vec::new();
+    for (name, cluster) in [(PONTOON, &mut *current), ("last release", &mut *released)] {
+        cluster.form()?;
+        only_switch(cluster.lan())?;
+        paths.push(Path { name: name.to_owned(), ..peers::attached(cluster)? });
+    }
+
+    let groups = [("Docker hosts", paths)];
+    let mut section = Section {
+        title: "A packet beside the last release",
+        how: "Processor time as for a packet, with the default options. A ratio is the current time over that of the \
+              last release."
+            .to_owned(),
+        ..processor_time(&groups, Scope::Full)?
+    };
+
+    peers::cut_packets(current)?;
+    peers::cut_packets(released)?;
+    section.header.extend(["TCP in frames", "ratio"]);
+    add_columns(&mut section.rows, &in_frames(&groups)?.rows);
+    Ok(section)
+}
+
+/// Appends the figures of further rows of the same paths.
+fn add_columns(table: &mut [Vec<String>], further: &[Vec<String>]) {
+    for (row, more) in table.iter_mut().zip(further) {
+        row.extend_from_slice(&more[2..]);
+    }
+}
+
 /// Keeps the frames of a namespace's bridges away from iptables. A lab's LAN needs this setting, because the LAN stands
 /// for a switch, which costs the hosts nothing.
 pub(crate) fn only_switch(netns: &Netns) -> Result<()> {

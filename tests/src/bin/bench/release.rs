@@ -32,7 +32,7 @@ pub(crate) struct Settings {
 
 impl Settings {
     /// Returns the name or the absolute path of the last release's daemon.
-    fn program(&self) -> Result<&'static str> {
+    pub(crate) fn program(&self) -> Result<&'static str> {
         let Some(folder) = &self.released else { return Ok("pontoond-old") };
         let path = path::absolute(folder.join("pontoond"))?;
         Ok(path.to_str().context("the folder of --released is no UTF-8")?.to_owned().leak())

@@ -1,6 +1,6 @@
 //! Cost of services and published ports, compared with direct connections, Docker's `-p` and Swarm's virtual address.
 
-mod changes;
+pub(crate) mod changes;
 
 use std::net::IpAddr;
 use std::path::Path;
@@ -26,7 +26,7 @@ const IPVS: &str = "/proc/net/ip_vs";
 type Balancer = BalancerServiceClient<Channel>;
 
 /// Runs the benchmark and returns the results.
-pub(crate) fn measure(runtime: &Runtime) -> Result<Vec<Section>> {
+pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
     let mut table = Vec::new();
     run_with(Options { hosts: 2, engines: vec![EngineKind::Suite("trixie"); 2], ..Options::default() }, |cluster| {
         cluster.form()?;
@@ -49,7 +49,7 @@ pub(crate) fn measure(runtime: &Runtime) -> Result<Vec<Section>> {
         table.extend(compare(("from outside", published(cluster)?))?);
         Ok(())
     })?;
-    Ok(vec![costs(table), changes::measure(runtime)?])
+    Ok(costs(table))
 }
 
 fn costs(rows: Vec<Vec<String>>) -> Section {

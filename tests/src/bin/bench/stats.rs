@@ -118,11 +118,6 @@ fn thousands(value: f64) -> String {
     out
 }
 
-/// Returns `ours` divided by `theirs` with two decimal places, or a dash if `theirs` is zero.
-pub(crate) fn ratio(ours: f64, theirs: f64) -> String {
-    if theirs == 0.0 { "-".to_owned() } else { format!("{:.2}", ours / theirs) }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -170,7 +165,5 @@ mod tests {
         {
             assert_eq!(number(value), expected);
         }
-        assert_eq!(ratio(1.0, 2.0), "0.50");
-        assert_eq!(ratio(1.0, 0.0), "-");
     }
 }

@@ -4,7 +4,9 @@ use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, DaemonOptions, LAN_INTERFACE, Options, run_with};
 use pontoon_tests::{Section, wait_for};
 
-use super::{Group, Path, READY, TCP_ROUNDS, Unit, layouts, only_switch, peers, processor, processor_time, rows};
+use super::{
+    Group, Path, READY, TCP_ROUNDS, Unit, add_columns, layouts, only_switch, peers, processor, processor_time, rows,
+};
 use crate::Scope;
 
 /// MTU of a LAN with jumbo frames.
@@ -70,10 +72,7 @@ fn bulk(clusters: Clusters<'_>, groups: &[Group; 1], scope: Scope) -> Result<Sec
 
     clusters.iter().try_for_each(|cluster| peers::cut_packets(cluster))?;
     let mut table = measure()?;
-    let mut add_column = || -> Result<()> {
-        table.iter_mut().zip(measure()?).for_each(|(row, more)| row.extend_from_slice(&more[2..]));
-        Ok(())
-    };
+    let mut add_column = || measure().map(|further| add_columns(&mut table, &further));
 
     let mut cards = vec!["all offloads"];
     if scope == Scope::Full {

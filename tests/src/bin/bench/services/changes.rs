@@ -36,7 +36,7 @@ const CALM: Duration = Duration::from_millis(250);
 const BUFFER: usize = 8192;
 
 /// Runs the benchmark and returns the results.
-pub(super) fn measure(runtime: &Runtime) -> Result<Section> {
+pub(crate) fn measure(runtime: &Runtime) -> Result<Section> {
     let mut times = [const { Vec::new() }; 3];
     run(|cluster| {
         let leader = cluster.leader()?;
