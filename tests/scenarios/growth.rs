@@ -12,10 +12,6 @@ use pontoon_timing::bench_bound;
 const FAILOVER: Duration = Duration::from_secs(5);
 /// Time limit for the nodes to be ready.
 const READY: Duration = Duration::from_secs(20);
-/// Maximum number of nodes.
-const MOST: usize = 7;
-/// Minimum number of networks and containers in the journal.
-const LEAST: u64 = 200;
 
 /// Waits until the first `count` hosts report exactly `count` nodes, all ready.
 fn wait_ready(cluster: &Cluster, count: usize) -> Result<()> {
@@ -50,8 +46,18 @@ fn kill_one(cluster: &mut Cluster, journal: &Journal, count: usize) -> Result<()
 }
 
 #[test]
-fn from_one_to_seven_nodes_and_back() -> Result<()> {
-    run_with(Options { hosts: MOST, ..Options::default() }, |cluster| {
+fn from_one_to_four_nodes_and_back() -> Result<()> {
+    grow_and_shrink(4, 50)
+}
+
+#[test]
+fn from_one_to_seven_nodes_and_back_before_release() -> Result<()> {
+    grow_and_shrink(7, 200)
+}
+
+/// `most`: maximum number of nodes. `least`: minimum number of networks and containers in the journal.
+fn grow_and_shrink(most: usize, least: u64) -> Result<()> {
+    run_with(Options { hosts: most, ..Options::default() }, |cluster| {
         cluster.init()?;
         cluster.cli(0).run("network create pinged")?;
         let journal = while_writing(cluster, &[0], |cluster, journal| {
@@ -63,12 +69,12 @@ fn from_one_to_seven_nodes_and_back() -> Result<()> {
             let (other, to) = cluster.attached(1, "p2", "pinged")?;
             let pings = cluster.pinger(&from, &to)?;
             kill_one(cluster, journal, 2)?;
-            for count in 3..=MOST {
+            for count in 3..=most {
                 cluster.join(count - 1, rand::random_range(0..count - 1))?;
                 wait_ready(cluster, count)?;
                 kill_one(cluster, journal, count)?;
             }
-            for count in (2..MOST).rev() {
+            for count in (2..most).rev() {
                 cluster.cli(count).run("leave")?;
                 wait_ready(cluster, count)?;
                 kill_one(cluster, journal, count)?;
@@ -81,11 +87,11 @@ fn from_one_to_seven_nodes_and_back() -> Result<()> {
             // A detached container stands for two writes.
             wait_for("enough writes", READY * 3, || {
                 let acknowledged = journal.acknowledged.load(Ordering::Relaxed);
-                ensure!(acknowledged >= 2 * LEAST, "{acknowledged} so far");
+                ensure!(acknowledged >= 2 * least, "{acknowledged} so far");
                 Ok(())
             })
         })?;
         // The other hosts have left the cluster.
-        journal.check_on(cluster, &[0], LEAST)
+        journal.check_on(cluster, &[0], least)
     })
 }
