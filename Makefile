@@ -184,6 +184,7 @@ soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must sta
 
 mutants: ## Plant bugs in the pure crates, and check that the unit tests catch them (ARGS="--file alloc.rs")
 	@tests/setup.sh mutants
+	@$(BUILD) --bin mutants
 	@tests/mutants/run.sh $(ARGS)
 
 # The scripts that are newer than the check with shellcheck.

@@ -110,7 +110,7 @@ case ${1:-} in
   scripts) packages "${scripting[@]}"; web_tools ;;
   docs) packages pip3:python3-pip; mdbook ;;
   fuzz) packages jq:jq c++:g++ ;;
-  mutants) mutants ;;
+  mutants) packages jq:jq prlimit:util-linux; mutants ;;
   clean) clean_cache ;;
   *) sed -n '2,7s/^# \?//p' "$0" >&2; exit 2 ;;
 esac

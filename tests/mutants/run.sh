@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Runs cargo-mutants on the pure crates, and compares the missed mutants with missed.txt. The arguments go to
-# cargo-mutants: `--file alloc.rs` selects a file, and `--iterate` skips the mutants that earlier runs have caught.
+# Tests the mutants of the pure crates, and compares the missed mutants with missed.txt. The arguments go to
+# cargo-mutants, which lists the mutants: `--file alloc.rs` selects a file. `--iterate` skips the mutants that earlier
+# runs have caught.
 set -euo pipefail
 
 here=$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)
@@ -12,28 +13,31 @@ cd "$copy"
 
 # These settings save time for each mutant. RUSTC_BOOTSTRAP allows the option --fail-fast of the test harness.
 PATH=$(rustc --print sysroot)/bin:${copy%/*}/tools/bin:$PATH
-export CARGO_TARGET_DIR=$copy/target CARGO_INCREMENTAL=1 RUSTFLAGS='--cap-lints=allow -Cprefer-dynamic'
+export CARGO_TARGET_DIR=$copy/target CARGO_INCREMENTAL=1 RUSTFLAGS=--cap-lints=allow
 export RUSTC_BOOTSTRAP=1 RUST_BACKTRACE=0 RUST_TEST_THREADS=1
 export PROPTEST_CASES=32 PROPTEST_RNG_SEED=1 PROPTEST_MAX_SHRINK_ITERS=0 PROPTEST_DISABLE_FAILURE_PERSISTENCE=1
-# Some mutants allocate memory in an endless loop. The unit is KiB.
-ulimit -v $((8 << 20)) -c 0
-# These tests of scale take many times longer than all other tests together.
-slow=(--skip thousand --skip steps_come_to_an_end --skip the_latest_are_kept)
+# Each copy of a function's body has variables of its own.
+export RUST_MIN_STACK=$((32 << 20)) LC_ALL=C
 
-status=0
-cargo-mutants mutants --in-place --no-shuffle --package pontoon-model --package pontoon-rules --cargo-arg=--lib \
-  --exclude '**/fixtures*/**' --exclude fixtures.rs --exclude memory.rs --exclude '**/codec/**' "$@" -- -- -Zunstable-options --fail-fast "${slow[@]}" || status=$?
-# Status 2 reports missed mutants, and status 3 reports timeouts.
-[[ $status == [023] ]] || exit "$status"
+# Each line of this file has a verdict and a mutant.
+touch verdicts
+if [[ " $* " == *" --iterate "* ]]; then sed -i '/^Missed /d' verdicts; else : >verdicts; fi
 
-cd mutants.out
-export LC_ALL=C
-caught=$(wc -l <caught.txt) timeouts=$(wc -l <timeout.txt) missed=$(wc -l <missed.txt) unviable=$(wc -l <unviable.txt)
+for folder in store/model node/rules; do
+  echo "Testing the mutants of $folder. The verdicts go to $copy/verdicts."
+  cargo-mutants mutants --list --json --package "pontoon-${folder#*/}" \
+    --exclude '**/fixtures*/**' --exclude fixtures.rs --exclude memory.rs --exclude '**/codec/**' "$@" |
+    jq --rawfile verdicts verdicts '($verdicts | INDEX(split("\n")[]; sub("^\\w+ "; ""))) as $known | map(select($known[.name] | not))' >open.json
+  ../debug/mutants "$folder" <open.json >>verdicts
+done
+
+count() { grep -c "^$1 " verdicts || true; }
+caught=$(count Caught) timeouts=$(count Timeout) missed=$(count Missed) unviable=$(count Unviable)
 viable=$((caught + timeouts + missed))
 echo "$((viable + unviable)) mutants: $unviable unviable, $caught caught, $timeouts timeouts, $missed missed"
 
 # Mutants of one function can have the same name. Each of these mutants needs its own line in the list.
-sed -E 's/:[0-9]+:[0-9]+:/:/' missed.txt | sort >found
+sed -nE 's/^Missed ([^:]+):[0-9]+:[0-9]+:/\1:/p' verdicts | sort >found
 sed -E '/^(#|$)/d' "$here/missed.txt" | sort >listed
 status=0
 fail() { printf 'mutants: %s\n' "$1" >&2; status=1; }
