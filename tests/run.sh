@@ -39,7 +39,7 @@ groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot)::/)'
 groups[engines]+=' | test(/^services::replacement::|^docker::(single::.*_has_booted|takeover::both_hosts_)/)'
 # `paste` joins the names of the files, which are those of the modules.
 timed=$(grep -rl --include='*.rs' 'bench_bound(' tests/scenarios node/tests store/src | xargs basename -s .rs | paste -sd'|')
-groups[timed]="(${groups[system]} | (${groups[slow]})) & test(/(^|::)($timed)::/)"
+groups[timed]="(${groups[system]} | (${groups[slow]}) | test(/^growth::/)) & test(/(^|::)($timed)::/)"
 
 # With these two files, nextest needs no cargo, and root builds nothing. .ci/run sets PONTOON_BUILT after its build.
 mkdir -p "$target/nextest"
