@@ -565,7 +565,7 @@ fn of_host(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResul
         found.extend(doctor::mtu(view, &host.facts));
         found.extend(doctor::routes(view, &host.facts));
 
-        let uses_card = daemon.card.as_ref().is_some_and(|card| card.report.lock().is_in_use());
+        let uses_card = daemon.card.as_ref().is_some_and(|card| card.report.lock().serves_all_peers());
         let checksums = match underlay {
             Family::V6 => doctor::UdpChecksums::Required,
             Family::V4 if daemon.vxlan_checksums && !uses_card => doctor::UdpChecksums::On,

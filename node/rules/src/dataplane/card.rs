@@ -89,9 +89,9 @@ impl Default for CardReport {
 }
 
 impl CardReport {
-    /// Returns whether the card carries the packets of any peer.
-    pub fn is_in_use(&self) -> bool {
-        self.peers.as_ref().is_ok_and(|hops| hops.values().any(Result::is_ok))
+    /// Returns whether the card carries the packets of each peer.
+    pub fn serves_all_peers(&self) -> bool {
+        self.peers.as_ref().is_ok_and(|hops| hops.values().all(Result::is_ok))
     }
 }
 
@@ -174,11 +174,11 @@ mod tests {
     }
 
     #[test]
-    fn a_card_is_in_use_only_with_a_next_hop() {
-        let peer = Ipv4Addr::new(192, 0, 2, 7);
-        let with = |hop| CardReport { peers: Ok([(peer, hop)].into()), ..CardReport::default() };
+    fn a_card_serves_all_peers_only_with_a_next_hop_for_each() {
+        let [near, peer] = [6, 7].map(|host| Ipv4Addr::new(192, 0, 2, host));
+        let with = |hop| CardReport { peers: Ok([(near, Ok(near)), (peer, hop)].into()), ..CardReport::default() };
 
-        assert!(with(Ok(peer)).is_in_use());
-        assert!(!with(Err(CardObstacle::OtherInterface)).is_in_use());
+        assert!(with(Ok(peer)).serves_all_peers());
+        assert!(!with(Err(CardObstacle::OtherInterface)).serves_all_peers());
     }
 }
