@@ -1,6 +1,7 @@
 //! The output of `cargo mutants --list --json`.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::fs;
 use std::ops::Range;
 
@@ -37,6 +38,11 @@ pub(crate) struct Function {
 }
 
 impl SourceFile {
+    fn read(path: String) -> Result<Self> {
+        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
+        Ok(Self { path, text, mutants: Vec::new() })
+    }
+
     pub(crate) fn restore(&self) -> Result<()> {
         Ok(fs::write(&self.path, &self.text)?)
     }
@@ -55,8 +61,10 @@ pub(crate) fn read(list: &Value) -> Result<BTreeMap<String, SourceFile>> {
 
     for (id, entry) in list.as_array().context("the input is no list of mutants")?.iter().enumerate() {
         let path = entry["file"].as_str().context("a mutant has no file")?.to_owned();
-        let text = fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
-        let file = files.entry(path.clone()).or_insert(SourceFile { path, text, mutants: Vec::new() });
+        let file = match files.entry(path.clone()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => new.insert(SourceFile::read(path)?),
+        };
 
         let mutant = mutant(id, entry, file).with_context(|| format!("cannot read the mutant {entry}"))?;
         file.mutants.push(mutant);
@@ -67,10 +75,16 @@ pub(crate) fn read(list: &Value) -> Result<BTreeMap<String, SourceFile>> {
 fn mutant(id: usize, entry: &Value, file: &SourceFile) -> Option<Mutant> {
     let replaced = bytes(&entry["span"], &file.text)?;
 
+    // In an iterator, `&mut` does not become `&`. That error has no place, so the whole function would lose its switch.
+    let mut replacement = entry["replacement"].as_str()?.to_owned();
+    if replacement.starts_with("::std::iter::once(") {
+        replacement = replacement.replace("Box::leak(", "&*Box::leak(");
+    }
+
     Some(Mutant {
         id,
         name: entry["name"].as_str()?.to_owned(),
-        replacement: entry["replacement"].as_str()?.to_owned(),
+        replacement,
         function: function(id, &entry["function"], file).filter(|function| function.body.contains(&replaced.start)),
         replaced,
     })
