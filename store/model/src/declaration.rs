@@ -261,3 +261,6 @@ impl Changing<'_> {
         self.put(block);
     }
 }
+
+#[cfg(test)]
+mod tests;

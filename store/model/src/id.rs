@@ -275,3 +275,26 @@ impl FromStr for Mac {
         Self::new(bytes).ok_or_else(wrong)
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// G0000000 and Zzzzzzzz in base 62.
+    const FIRST: u64 = 56_345_833_699_328;
+    const LAST: u64 = 126_778_125_823_487;
+
+    #[test]
+    fn a_drawn_id_has_eight_digits_and_begins_with_g_to_z() {
+        let ids = [0, LAST - FIRST, LAST - FIRST + 1].map(|random| EndpointId::drawn(random).0);
+
+        assert_eq!(ids, [FIRST, LAST, FIRST]);
+        assert_eq!([FIRST - 1, FIRST, LAST, LAST + 1].map(|id| ServiceId(id).is_drawn()), [false, true, true, false]);
+    }
+
+    #[test]
+    fn a_usual_mac_does_not_look_drawn() {
+        assert!(Mac::drawn(u64::MAX).may_be_drawn());
+        assert!(!Mac::of_ipv4(Ipv4Addr::new(10, 0, 0, 2)).may_be_drawn());
+    }
+}

@@ -211,3 +211,26 @@ pub(super) fn check_ifname(name: &str) -> Result<(), Rejection> {
         format!("use 1 to {MAX_IFNAME} characters without / : % and blanks, such as eth0"),
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_personal_name_is_a_mail_address_or_has_letters_outside_ascii() {
+        for name in ["alice+ops@example.com", "jürgen", &"李".repeat(21)] {
+            assert!(is_personal(name), "{name}");
+        }
+        for name in ["alice", "@alice", "+alice", "jürgen k", &"ü".repeat(32)] {
+            assert!(!is_personal(name), "{name}");
+        }
+    }
+
+    #[test]
+    fn the_labels_of_an_engine_have_64_kib_at_most() {
+        let check = |bytes: usize| check_labels_of_engine("web", &[("k".into(), "x".repeat(bytes - 1))].into());
+
+        assert_eq!(check(65_536), Ok(()));
+        assert_eq!(check(65_537).unwrap_err().message, "web would have 65537 bytes of labels");
+    }
+}

@@ -632,3 +632,56 @@ pub struct PastHolder {
     /// End.
     pub to: Timestamp,
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::command::Command;
+    use crate::container::Health;
+    use crate::fixtures;
+    use crate::fixtures::world::{World, ip};
+
+    fn endpoint(id: u64) -> Endpoint {
+        fixtures::endpoint(id, NetworkId(1), NodeId(1), Mac::drawn(id), vec![ip("10.0.0.2"), ip("fd00::2")])
+    }
+
+    #[test]
+    fn a_container_switches_ipv6_off_for_one_run() {
+        let running = Endpoint { ipv6_off: true, ..endpoint(1) };
+
+        assert_eq!(Vec::from_iter(running.used_addresses()), [ip("10.0.0.2")]);
+        assert_eq!(Vec::from_iter(running.unplaced().used_addresses()), [ip("10.0.0.2"), ip("fd00::2")]);
+    }
+
+    #[test]
+    fn the_clock_orders_endpoints_only_if_an_id_is_drawn() {
+        let [first, second, drawn] = [(1, 30), (2, 20), (EndpointId::DRAWN.start, 10)]
+            .map(|(id, time)| Endpoint { created: Timestamp(time), ..endpoint(id) });
+
+        assert_eq!(Endpoint::oldest_first([&second, &first].into_iter()), [&first, &second]);
+        assert_eq!(Endpoint::oldest_first([&second, &first, &drawn].into_iter()), [&drawn, &second, &first]);
+    }
+
+    #[test]
+    fn a_place_or_a_health_identifies_a_container() {
+        let sandbox = Sandbox { netns: "/run/netns/c1".into(), key: "c1".into() };
+        let placement = Some(Placement { sandbox, ifname: "eth0".into() });
+        let service = HealthAndPorts { health: Some(Health::Starting), ..HealthAndPorts::default() };
+
+        assert!(Endpoint { placement, ..endpoint(1) }.is_identified());
+        assert!(Endpoint { service, ..endpoint(1) }.is_identified());
+        assert!(!endpoint(1).is_identified());
+    }
+
+    #[test]
+    fn the_address_of_a_lost_host_cools_for_30_days() {
+        let (mut world, network) = World::with_network();
+        let Endpoint { node, addresses, .. } = world.endpoint(world.container(&network, 2, "c1"));
+
+        world.ok(Command::SetNodeState { node, state: NodeState::Down });
+        world.ok(Command::RemoveNode { node, force: true });
+
+        let until = world.now + 30 * Duration::from_hours(24);
+        assert_eq!(world.state.leases[&(network.id, addresses[0])].state, LeaseState::Cooling { until });
+    }
+}

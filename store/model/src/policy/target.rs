@@ -130,6 +130,7 @@ mod tests {
             (" Pay.Example.COM. ", "pay.example.com"),
             ("*.lan", "*.lan"),
             ("host.", "host."),
+            ("Host", "host"),
             ("Internet", "internet"),
             ("192.168.1.20/32", "192.168.1.20"),
             ("2001:DB8::1", "[2001:db8::1]"),

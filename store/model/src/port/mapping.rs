@@ -173,6 +173,13 @@ mod tests {
     }
 
     #[test]
+    fn the_longest_range_has_targets_only_for_its_own_ports() {
+        let target_of = |port: &str| mapping("1-1024:2001-3024").target_of(port.parse().unwrap());
+
+        assert_eq!(["1024", "1025", "1024/udp"].map(target_of), [Some(3024), None, None]);
+    }
+
+    #[test]
     fn a_form_without_one_meaning_is_refused() {
         let ranges = ["9-8", "0-3", "80-", "1-1025", "8000-8010:80", "80:80-81", "1-2-3"];
         let addresses = ["127.0.0.1:80", "127.0.0.1::80", ":80:80", "localhost:80:80", "224.0.0.1:5:5", "1:2:3"];

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::id::RuleId;
-use crate::level::EGRESS_RULES;
+use crate::level::{EGRESS_RULES, POLICIES};
 use crate::movable::*;
 use crate::policy::*;
 use crate::selector::Selector;
@@ -44,6 +44,65 @@ fn ports_and_peers_are_read_as_users_write_them() {
 }
 
 #[test]
+fn ports_and_peers_have_a_maximum_size() {
+    has_maximum(64, |n| Traffic::parse_list(&Vec::from_iter((1..=n).map(|port| port.to_string())).join(",")).is_ok());
+    has_maximum(64, |n| peers(&"web ".repeat(n)).is_ok());
+    has_maximum(700, |n| peers(&format!("label={}", "x".repeat(n))).is_ok());
+}
+
+#[test]
+fn the_name_of_a_target_has_the_limits_of_dns() {
+    has_maximum(63, |n| format!("{}.com", "x".repeat(n)).parse::<Target>().is_ok());
+    has_maximum(253, |n| format!("{}{}.", "x.".repeat(100), "x".repeat(n - 200)).parse::<Target>().is_ok());
+}
+
+#[test]
+fn peers_name_the_labels_that_they_need() {
+    assert_eq!(Vec::from_iter(peers("web label=tier=db alias=db label=zone").unwrap().keys()), ["tier", "zone"]);
+    assert_eq!(Peers::Any.keys().next(), None);
+}
+
+#[test]
+fn traffic_covers_only_traffic_that_lies_wholly_inside() {
+    for (outer, inner, covers) in [
+        ("80-90", "80-90", true),
+        ("80-90", "85", true),
+        ("80-90", "79-85", false),
+        ("80-90", "85-91", false),
+        ("80-90", "85/udp", false),
+        ("all", "85", true),
+        ("1-65535", "all", false),
+        ("icmp", "icmp", true),
+        ("icmp", "vrrp", false),
+    ] {
+        assert_eq!(outer.parse::<Traffic>().unwrap().covers(inner.parse().unwrap()), covers, "{outer} {inner}");
+    }
+}
+
+#[test]
+fn each_change_of_a_policy_has_a_level_and_an_audit_text() {
+    let (mut world, Network { id: network, .. }) = world(false);
+    let mode = |egress| Command::SetPolicyMode(SetPolicyMode { network, mode: PolicyMode::Audit, egress });
+    let remove = |rules| Command::RemoveRules(RemoveRules { network, rules });
+    let rule =
+        |to, out| Command::CreateRule(CreateRule { network, from: Peers::Any, to, ports: vec![Traffic::Icmp], out });
+    let egress_rule = rule(Peers::Outside, Some(Target::Internet));
+
+    for (command, level, text) in [
+        (rule(Peers::Host, None), POLICIES, Some("created rule 4 (network 3): from any to host, icmp")),
+        (egress_rule, EGRESS_RULES, Some("created rule 5 (network 3): from any to outside internet, icmp")),
+        (remove(vec![RuleId(4), RuleId(5)]), POLICIES, Some("removed rule 4, 5 of network app")),
+        (remove(Vec::new()), POLICIES, None),
+        (mode(false), POLICIES, Some("set the policy of network app to audit")),
+        (mode(true), EGRESS_RULES, Some("set the egress mode of network app to audit")),
+    ] {
+        let outcome = world.ok(command.clone());
+        let audited = command.with_action(|action| action.audit(&outcome));
+        assert_eq!((command.feature_level(), audited.as_deref()), (level, text));
+    }
+}
+
+#[test]
 fn a_mistyped_mode_does_not_open_a_network() {
     let (_, mut network) = world(false);
     for (text, mode) in [
@@ -54,10 +113,13 @@ fn a_mistyped_mode_does_not_open_a_network() {
     ] {
         network.labels = [(PolicyMode::LABEL.into(), text.into())].into();
         assert_eq!((network.policy(), network.egress_mode()), (mode, PolicyMode::Off), "{text}");
+        assert_eq!(network.is_policed(), text != "False", "{text}");
 
         network.labels = [(PolicyMode::EGRESS_LABEL.into(), text.into())].into();
         assert_eq!((network.policy(), network.egress_mode()), (PolicyMode::Off, mode), "{text}");
     }
+
+    assert_eq!(["enforce", "enforced"].map(PolicyMode::named), [Some(PolicyMode::Enforce), None]);
 }
 
 #[test]
