@@ -95,3 +95,43 @@ impl TaskReport {
     /// ignored.
     pub const FAILING: Duration = Duration::from_secs(10);
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stall_names_its_cause_and_the_missing_entries() {
+        let text = |committed, unheard| {
+            let since = Duration::from_secs(30);
+            ReplicationStall { applied: LogIndex(7), committed: LogIndex(committed), since, unheard }.to_string()
+        };
+
+        assert_eq!(text(7, false), "the replica of this node has not advanced for 30 s");
+        assert!(text(7, true).starts_with("this node has received nothing from the cluster for 30 s"));
+        assert!(text(12, false).ends_with("30 s; the replica ends at entry 7, and lacks 5 entries of the cluster"));
+    }
+
+    #[test]
+    fn a_task_is_failing_until_a_run_has_lasted_ten_seconds() {
+        let now = Timestamp(100_000);
+        let minute = Duration::from_mins(1);
+
+        for (state, run_ms, expected) in [
+            (TaskState::Running, 9_999, Some(minute)),
+            (TaskState::Running, 10_000, None),
+            (TaskState::Failing, 10_000, Some(minute)),
+        ] {
+            let task = TaskReport {
+                name: "engine".into(),
+                state,
+                runs: 2,
+                failures: 1,
+                last_error: None,
+                last_run: Some(now - Duration::from_millis(run_ms)),
+                failing_since: Some(now - minute),
+            };
+            assert_eq!(task.failing(now), expected, "{task:?}");
+        }
+    }
+}

@@ -96,6 +96,8 @@ mod tests {
     #[test]
     fn an_automatic_subnet_gives_way_to_the_site() {
         let (server, engine, table) = (HostRoute::NAME_SERVER, HostRoute::ENGINE_POOL, "table 52");
+        assert_eq!(HostRoute::table(52), table);
+
         for (advisory, expected) in [
             (&[][..], "10.0.0.0/24"),
             (&[("10.0.0.2/32", server), ("10.0.1.0/24", table), ("10.0.2.0/23", engine)], "10.0.4.0/24"),

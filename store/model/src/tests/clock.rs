@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::World;
-use crate::command::{Command, CreateToken};
+use super::{World, named};
+use crate::command::{ClaimSubnet, Command, CreateToken};
 use crate::hash::TokenHash;
 use crate::log_index::LogIndex;
-use crate::object::{LeaseState, TokenRole};
+use crate::object::{Claim, Family, LeaseState, TokenRole};
 
 const HOUR: Duration = Duration::from_secs(3_600);
 const YEAR: Duration = Duration::from_secs(365 * 24 * 3_600);
@@ -60,4 +60,27 @@ fn an_observer_follows_the_clock_of_a_later_entry_only() {
 
     world.state.pass(LogIndex(index.0 + 1), world.now - HOUR);
     assert_eq!(world.state.clock, world.now - HOUR);
+}
+
+#[test]
+fn a_rewind_leaves_no_event_in_the_future() {
+    let mut world = World::founded();
+    let right = world.now;
+    world.now += YEAR;
+    let network = world.network(named("web"));
+    let endpoint = world.endpoint(world.container(&network, 1, "c1"));
+    world.remove(&endpoint);
+    let token = TokenHash([1; 32]).id();
+    create_token(&mut world, 1);
+    world.ok(Command::RevokeToken { token });
+    world.ok(Command::ClaimSubnet(ClaimSubnet { node: endpoint.node, family: Family::V4, cidr: None, ip_range: None }));
+
+    world.ok(Command::RewindClock { to: right });
+
+    let state = &world.state;
+    let token = &state.tokens[&token];
+    let holder = &state.leases[&(network.id, endpoint.addresses[0])].previous[0];
+    assert_eq!((token.created, token.revoked), (right, Some(right)));
+    assert_eq!([holder.from, holder.to, state.networks[&network.id].created], [right; 3]);
+    assert_eq!(state.claims.values().next().unwrap().until, right + Claim::LIFE);
 }

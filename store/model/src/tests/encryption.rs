@@ -343,3 +343,40 @@ fn encryption_needs_its_feature_level() {
     ];
     own.iter().chain(&others).for_each(|command| assert_eq!(command.feature_level(), ENCRYPTION, "{command:?}"));
 }
+
+#[test]
+fn next_keys_are_ignored_outside_a_rotation() {
+    let (mut world, _) = World::with_tunnels();
+    let [next_key, next_inner_key] = [12, 13].map(|n| Some(TunnelKey([n; 32])));
+
+    world.ok(world.keyed(1, Tunnel { next_key, next_inner_key, ..tunnel(1) }));
+    assert_eq!(world.node(1).tunnel, Some(tunnel(1)));
+}
+
+#[test]
+fn an_encryption_across_nat_keeps_a_lower_mtu_of_the_user_fixed() {
+    let (mut world, _) = World::with_tunnels();
+    world.ok(Command::AdmitNode(AdmitNode { behind_nat: true, ..admission(4) }));
+    for n in [3, 4] {
+        world.ok(world.keyed(n, tunnel(n)));
+    }
+
+    for (mtu, is_automatic) in [(1389, false), (1390, true)] {
+        let plain = world.network(CreateNetwork { mtu: Some(mtu), ..with(&format!("net{mtu}"), false) });
+        world.ok(world.switches(&plain, true, &[]));
+
+        let encrypted = &world.state.networks[&plain.id];
+        assert_eq!((encrypted.mtu, encrypted.mtu_auto), (mtu, is_automatic));
+    }
+}
+
+#[test]
+fn a_node_behind_nat_needs_no_probes_and_answers_inquiries_only_with_relays() {
+    let mut world = World::founded();
+    world.ok(Command::AdmitNode(AdmitNode { behind_nat: true, ..admission(2) }));
+    assert_eq!(world.state.unproven_peers(&world.node(2)), BTreeSet::new());
+
+    let beyond = |world: &World| [1, 2].map(|n| world.state.is_beyond_inquiries(&world.node(n)));
+    assert_eq!(beyond(&world), [false, false]);
+    assert_eq!(beyond(&world.at_level(RELAYS - 1)), [false, true]);
+}

@@ -1,5 +1,6 @@
 //! Each limit allows its maximum and rejects the next value.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::*;
@@ -125,4 +126,20 @@ fn a_token_counts_against_the_limit_for_a_week_after_its_end() {
     assert!(!world.accepts(token(8, DAY)));
     world.now += MILLISECOND;
     assert!(world.accepts(token(8, DAY)));
+}
+
+#[test]
+fn the_limit_of_labels_applies_to_the_result_of_a_change() {
+    let mut world = World::founded();
+    let node = world.node(1).id;
+    let label = |keys: Range<usize>, remove: &str| {
+        let set = keys.map(|key| (key.to_string(), String::new())).collect();
+        Command::LabelNode { node, set, remove: vec![remove.into()] }
+    };
+    world.ok(label(0..60, "absent"));
+
+    has_maximum(65, |end| world.accepts(label(58..end, "0")));
+
+    world.ok(label(0..0, "0"));
+    assert_eq!(world.node(1).labels.len(), 59);
 }

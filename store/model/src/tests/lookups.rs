@@ -2,6 +2,7 @@
 
 use super::*;
 use crate::id::{ClusterId, TokenId};
+use crate::object::EngineNetwork;
 
 #[test]
 fn an_id_has_a_fixed_number_of_hexadecimal_digits() {
@@ -58,5 +59,44 @@ fn the_engine_id_of_an_endpoint_is_no_name() {
     let endpoint = world.endpoint(CreateEndpoint { engine_id, ..world.container(&web, 1, "c1") });
     for (name, named) in [("c1", true), ("0123456789ab", false), ("0123456789abcdef", false)] {
         assert_eq!(Endpoint { name: name.into(), ..endpoint.clone() }.is_named(), named, "{name}");
+    }
+}
+
+#[test]
+fn a_network_is_found_by_at_least_twelve_digits_of_its_engine_id() {
+    let (mut world, web) = World::with_network();
+    let node = world.node(1).id;
+    let copy = EngineNetwork { network: web.id, node, id: "abcdef0123456789".into(), containers: Vec::new() };
+    world.ok(Command::ReportEngineNetwork(copy.clone()));
+
+    assert_eq!(Vec::from_iter(world.state.engines_of_network(web.id)), [&copy]);
+    for (text, found) in [("abcdef012345", Some(&web)), ("abcdef01234", None), ("abcdef01234f", None)] {
+        assert_eq!(world.state.find_network(text), found, "{text}");
+    }
+}
+
+#[test]
+fn an_address_leads_to_its_holder_and_a_name_to_its_addresses() {
+    let (mut world, _) = World::with_network();
+    let db = world.network(CreateNetwork { reservations: vec![("vip".into(), ip("10.0.1.9"))], ..named("db") });
+    let [running, removed] = ["c1", "c2"].map(|name| world.endpoint(world.container(&db, 1, name)));
+    world.remove(&removed);
+
+    let state = &world.state;
+    assert_eq!(state.endpoint_with_address(db.id, running.addresses[0]), Some(&running));
+    assert_eq!(state.endpoint_with_address(db.id, removed.addresses[0]), None);
+    assert_eq!(["vip", "c1"].map(|name| state.has_reservation(db.id, name)), [true, false]);
+    assert_eq!(["c1", "c2"].map(|name| state.has_released(db.id, removed.node, name)), [false, true]);
+}
+
+#[test]
+fn the_next_egress_host_is_free_in_the_state_and_on_the_node() {
+    let (mut world, web) = World::with_network();
+    let endpoint = world.endpoint(world.container(&web, 1, "c1"));
+
+    // The endpoint has host number 2.
+    for (wanted, expected) in [(2, Ok(4)), (65_534, Ok(65_534)), (65_535, Err(Reason::EgressFull))] {
+        let host = world.state.next_egress_host(&endpoint, wanted, &[3].into());
+        assert_eq!(host.map_err(|rejection| rejection.reason), expected, "{wanted}");
     }
 }

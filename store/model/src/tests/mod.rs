@@ -1,5 +1,6 @@
 //! Tests of commands: results and rejections.
 
+mod absent_nodes;
 mod admins;
 mod allocation;
 mod clock;
@@ -15,15 +16,19 @@ mod leases;
 mod limits;
 mod lookups;
 mod membership;
+mod movables;
 mod mtu;
 mod networks;
 mod nodes;
 mod observers;
+mod owners;
 mod policies;
+mod pools;
 mod requests;
 mod reserves;
 mod services;
 mod tokens;
+mod views;
 mod voters;
 mod voting;
 

@@ -103,3 +103,12 @@ fn older_daemons_never_get_these_commands() {
     world.ok(Command::ConfigureCluster(ConfigureCluster::default()));
     assert!(!world.state.cluster.unwrap().fast_path);
 }
+
+#[test]
+fn a_report_that_keeps_an_automatic_mtu_does_not_write_the_network() {
+    let (mut world, web) = World::with_network();
+    world.ok(set_mtu(&web, WantedMtu::Auto));
+
+    let applied = world.apply(path(&world, 1500));
+    assert_eq!(applied.changes, [ObjectKey::Node(world.node(1).id), ObjectKey::Answer(NodeId(0), world.index)]);
+}

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::*;
 use crate::apply::WatchedObject;
 use crate::command::OBSERVERS;
+use crate::id::{AdminId, MovableId, NetworkId, TokenId};
 
 #[test]
 fn observers_need_their_feature_level() {
@@ -77,4 +78,26 @@ fn an_address_can_pass_between_two_blocks_in_one_observed_change() {
         world.state.observe(world.state.applied_index + 1, world.now, blocks, []);
     }
     assert_eq!(world.state.check(), []);
+}
+
+#[test]
+fn the_kind_of_an_object_decides_which_nodes_need_the_object() {
+    let web = NetworkId(5);
+    // Each case has the network in the key, and the interest of a node outside and inside that network.
+    let cases = [
+        (ObjectKey::Node(NodeId(2)), None, [true, true]),
+        (ObjectKey::Claim(on("10.9.0.0/24").cidr), None, [true, true]),
+        (ObjectKey::Token(TokenId(1)), None, [true, true]),
+        (ObjectKey::Admin(AdminId(1)), None, [true, true]),
+        (ObjectKey::Audited(LogIndex(1)), None, [false, false]),
+        (ObjectKey::Network(web), Some(web), [true, true]),
+        (ObjectKey::Lease(web, ip("10.0.0.1")), Some(web), [true, true]),
+        (ObjectKey::EngineNetwork(web, NodeId(2)), Some(web), [false, true]),
+        (ObjectKey::MovableAddress(web, MovableId(1)), Some(web), [false, true]),
+    ];
+
+    for (key, network, expected) in cases {
+        let interest = [NetworkId(6), web].map(|own| State::empty().concerns(&key, NodeId(1), &[own].into()));
+        assert_eq!((key.network(), interest), (network, expected), "{key:?}");
+    }
 }

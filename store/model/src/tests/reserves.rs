@@ -4,7 +4,8 @@ use std::collections::BTreeSet;
 
 use super::*;
 use crate::command::{DECLARATIONS, EngineRef};
-use crate::object::Family;
+use crate::id::Vni;
+use crate::object::{EngineNetwork, Family, HostRoute};
 
 fn with_hosts(count: u8) -> World {
     let mut world = World::founded();
@@ -63,8 +64,48 @@ fn an_overlap_names_the_host_of_a_network_without_a_name() {
     let mut world = with_hosts(2);
     let host = world.node(2);
     let engine = Some(EngineRef { node: host.id, id: "f0a464d1b319".to_owned() });
-    world.network(CreateNetwork { engine, ..named("f0a464d1b319") });
+    let network = world.network(CreateNetwork { engine, ..named("f0a464d1b319") }).id;
 
     let creation = Command::CreateNetwork(with_subnets("app", &["10.0.0.0/24"]));
-    world.refused(creation, Reason::SubnetOverlap, &[&format!("of a network in Docker on node {}", host.name)]);
+    world.refused(creation.clone(), Reason::SubnetOverlap, &[&format!("of a network in Docker on node {}", host.name)]);
+
+    world.ok(Command::NameNetwork { network, name: "db".into(), labels: [].into(), written: None });
+    world.refused(creation, Reason::SubnetOverlap, &["of network db"]);
+}
+
+#[test]
+fn a_subnet_of_the_own_reserve_is_free_despite_a_route() {
+    let mut world = with_hosts(2);
+    let node = world.node(2).id;
+    let routes = vec![HostRoute { destination: on("10.208.1.0/24").cidr, device: "eth1".into() }];
+    world.ok(Command::ReportNode(ReportNode { routes, ..report(node) }));
+    world.network(with_subnets("chosen", &["10.208.0.0/24"]));
+
+    for (cidr, is_free) in [("10.208.0.0/24", false), ("10.208.1.0/24", true), ("10.192.0.0/24", false)] {
+        assert_eq!(world.state.is_free_in_reserve(node, on(cidr).cidr), is_free, "{cidr}");
+    }
+}
+
+#[test]
+fn the_age_of_a_host_chooses_its_vnis() {
+    let mut world = with_hosts(3);
+    world.network(CreateNetwork { vni: Vni::new(12_001_000), ..named("chosen") });
+
+    let vnis = [1, 2, 3].map(|host| world.state.reserve_vni(world.node(host).id));
+    assert_eq!(vnis, [12_000_000, 12_001_001, 12_002_000].map(Vni::new));
+}
+
+#[test]
+fn an_engine_id_passes_from_a_network_without_a_name_to_a_named_network() {
+    let (mut world, web) = World::with_network();
+    let node = world.node(1).id;
+    world.network(CreateNetwork { engine: Some(EngineRef { node, id: "e".into() }), ..named("e") });
+    let copy = EngineNetwork { network: web.id, node, id: "e".into(), containers: Vec::new() };
+
+    let mut world = world.at_level(DECLARATIONS - 1);
+    world.refused(Command::ReportEngineNetwork(copy.clone()), Reason::NetworkNameTaken, &["is network e already"]);
+
+    let mut world = world.at_level(DECLARATIONS);
+    world.ok(Command::ReportEngineNetwork(copy));
+    assert_eq!(world.state.network_of_engine(node, "e"), Some(&web));
 }

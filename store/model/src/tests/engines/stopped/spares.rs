@@ -1,6 +1,6 @@
 //! Spares: their addresses, their limits, and their recall.
 
-use crate::command::{Command, Outcome, SPARES};
+use crate::command::{Command, CreateNetwork, Outcome, SPARES};
 use crate::object::{Endpoint, EndpointState, Lease, Network};
 use crate::rejection::Reason;
 use crate::tests::{World, ip, with_subnets};
@@ -118,4 +118,66 @@ fn a_container_holds_a_spare_from_its_start_on() {
     let spare = world.spares(1, &network).remove(0);
     world.now += Lease::COOLING;
     assert!(world.rebound(&spare, "c2").created >= spare.created + Lease::COOLING);
+}
+
+#[test]
+fn a_spare_is_no_container_and_stays_out_of_the_audit_log() {
+    let (mut world, web) = World::with_network();
+    let container = world.runs(&web, "c1");
+    let Endpoint { network, node, .. } = container;
+
+    world.audited(Command::CreateSpare { network, node }, 12, None);
+    let spare = world.state.spares(network, node).next().unwrap().clone();
+    let name = format!("(spare {})", spare.id);
+    assert_eq!((&spare.name, spare.engine_id.as_ref()), (&name, Some(&name)));
+    assert_eq!(Vec::from_iter(world.state.containers_of_network(network)), [&container]);
+    assert_eq!(Vec::from_iter(world.state.containers_of_node(node)), [&container]);
+
+    world.now += Lease::COOLING;
+    world.audited(Command::RecallSpare { network, address: spare.addresses[0] }, 12, None);
+    world.audited(Command::RemoveEndpoint { endpoint: spare.id, epoch: spare.epoch }, 1, None);
+    assert_eq!(world.lease(&web, "10.0.0.128").unwrap().since, world.now);
+}
+
+#[test]
+fn the_nodes_with_containers_on_a_network_share_its_spares() {
+    let (mut world, web) = World::with_network();
+    let network = world.network(with_subnets("small", &["10.9.0.0/26"]));
+    world.runs(&web, "elsewhere");
+    assert_eq!(world.spares(1, &network), []);
+
+    world.runs(&network, "c1");
+    assert_eq!(world.spares(1, &network).len(), 3);
+
+    let remote = world.endpoint(world.engine_endpoint(2, &network, "10.9.0.9", "remote"));
+    world.placed(&remote, "c2");
+    assert_eq!(world.surplus(&network), 2);
+}
+
+#[test]
+fn addresses_of_both_families_count_against_spares_until_they_have_cooled() {
+    let (mut world, _) = World::with_network();
+    let network = world.network(CreateNetwork { ipv6: true, ..with_subnets("small", &["10.9.0.0/27"]) });
+    world.runs(&network, "c1");
+    world.spares(1, &network);
+
+    // With the gateway and c1, 16 addresses of each family are taken. The network has room for 30 endpoints.
+    let others = Vec::from_iter((0..14).map(|n| world.endpoint(world.container(&network, 2, &format!("d{n}")))));
+    world.remove(&others[0]);
+    assert_eq!(world.surplus(&network), 1);
+
+    world.state.pass(world.state.applied_index, world.now + Lease::COOLING);
+    assert_eq!(world.surplus(&network), 0);
+}
+
+#[test]
+fn a_full_network_names_its_spares() {
+    let (mut world, _) = World::with_network();
+    let network = world.network(with_subnets("small", &["10.9.0.0/27"]));
+    world.runs(&network, "c1");
+    world.spares(1, &network);
+    (0..27).for_each(|_| drop(world.held(2, &network, None, "")));
+
+    let counts = "for container c2: 1 active, 27 pending, 0 cooling, 1 reserved, 1 spare on nodes";
+    world.refused(world.hold(2, &network, None, "c2"), Reason::NetworkFull, &[counts]);
 }
