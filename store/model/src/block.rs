@@ -303,3 +303,8 @@ impl Changing<'_> {
         Err(Rejection::new(reason, message, hint))
     }
 }
+
+#[cfg(test)]
+pub(crate) mod fixtures;
+#[cfg(test)]
+mod tests;

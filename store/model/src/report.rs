@@ -374,3 +374,6 @@ impl Changing<'_> {
         }
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -215,3 +215,6 @@ impl Changing<'_> {
         self.put(block);
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -200,3 +200,6 @@ fn in_order_of_blocks(subnet: &Subnet, next: impl Fn(u128) -> Option<u128> + Cop
     let is_popular = |number: &u128| matches!(number % 256, 0 | 50 | 100 | 150 | 200 | 250..);
     upper.chain(lower).filter(move |number| !is_popular(number))
 }
+
+#[cfg(test)]
+mod tests;

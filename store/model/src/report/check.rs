@@ -199,3 +199,6 @@ fn fits_its_owner(endpoint: &Endpoint) -> bool {
         Owner::Host => false,
     }
 }
+
+#[cfg(test)]
+mod tests;
