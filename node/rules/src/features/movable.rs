@@ -116,3 +116,74 @@ pub fn rivals(state: &State, movable: &MovableAddress, holders: &[MovableHolder]
     let names: Vec<String> = holders.iter().filter(|holder| holder.movable == movable.id.0).filter_map(name).collect();
     if names.len() > 1 { names } else { Vec::new() }
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::id::{MovableId, NetworkId};
+    use pontoon_model::time::Timestamp;
+    use pontoon_model::workload::Workload;
+
+    use super::*;
+    use crate::containers::facts::ContainerFacts;
+    use crate::tests::small_state;
+
+    /// Returns a state in which a user has reserved 10.0.1.200 for container c13.
+    fn reserved() -> (State, MovableAddress) {
+        let movable = MovableAddress {
+            id: MovableId(1),
+            network: NetworkId(1),
+            name: "vip".into(),
+            selector: Selector(vec![Term::Name("c13".into())]),
+            addresses: vec![[10, 0, 1, 200].into()],
+            declared: false,
+            created: Timestamp(0),
+        };
+
+        let mut state = small_state();
+        state.networks.get_mut(&movable.network).unwrap().multicast = true;
+        state.movables.insert((movable.network, movable.id), movable.clone());
+        (state, movable)
+    }
+
+    fn label(state: &mut State, id: u64, address: &str) {
+        let labels = [(MOVABLE_LABEL.into(), address.into())].into();
+        let workload = Workload::of(&state.endpoints[&EndpointId(id)], labels, false);
+        state.workloads.insert((workload.network, workload.endpoint), workload);
+    }
+
+    #[test]
+    fn a_declared_address_selects_by_label_and_a_manual_address_by_selector() {
+        let (mut state, movable) = reserved();
+        label(&mut state, 11, "10.0.1.200");
+        label(&mut state, 12, "10.0.1.201");
+        let facts = ContainerFacts::default();
+        let containers = Candidates::of(&state, movable.network, &facts, &BTreeSet::new());
+
+        for (declared, expected) in [(true, "c11"), (false, "c13")] {
+            let found = selected(&containers, &MovableAddress { declared, ..movable.clone() });
+            assert_eq!(Vec::from_iter(found.iter().map(|container| container.name)), [expected]);
+        }
+    }
+
+    #[test]
+    fn a_label_with_the_address_of_another_container_is_a_warning_after_the_start() {
+        let (mut state, _) = reserved();
+        for id in 11..=13 {
+            label(&mut state, id, "10.0.1.200");
+        }
+        state.endpoints.get_mut(&EndpointId(11)).unwrap().placement = None;
+
+        let warnings = declarations(&state).warnings;
+        let [only] = &warnings[..] else { panic!("{warnings:?}") };
+        assert!(only.text.starts_with("container c12") && only.text.contains("vip selects name=c13"), "{only:?}");
+    }
+
+    #[test]
+    fn only_several_holders_of_one_address_are_rivals() {
+        let (state, movable) = reserved();
+        let holders = [(1, 11), (2, 12), (1, 13)].map(|(movable, endpoint)| MovableHolder { movable, endpoint });
+
+        assert_eq!(rivals(&state, &movable, &holders), ["c11 on node1", "c13 on node2"]);
+        assert_eq!(rivals(&state, &movable, &holders[..2]), [""; 0]);
+    }
+}

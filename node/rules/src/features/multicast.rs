@@ -90,3 +90,38 @@ fn drop_over(set: &str, rate: &str) -> String {
 pub(crate) fn add_sender(elements: &mut Elements, port: &str) {
     elements.insert(SENDERS.element([Value::Ifname(port.to_owned())]), None);
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::object::{Placement, Sandbox};
+
+    use super::*;
+    use crate::dataplane::guard;
+    use crate::tests::{endpoint, network};
+
+    #[test]
+    fn only_a_container_with_ipv4_gets_the_routes() {
+        let network = Network { multicast: true, ..network(1, true, false) };
+        let container = endpoint(2, &network, 1, 2, None);
+        let only_ipv6 = Endpoint { addresses: container.addresses[1..].to_vec(), ..container.clone() };
+        let placement = Some(Placement { sandbox: Sandbox::host(), ifname: "link".into() });
+        let host = Endpoint { placement, ..container.clone() };
+
+        assert_eq!([&container, &only_ipv6, &host].map(|own| has_routes(&network, own)), [true, false, false]);
+        assert!(!has_routes(&Network { multicast: false, ..network }, &container));
+    }
+
+    #[test]
+    fn a_sender_has_a_limit_for_each_kind_of_frame() {
+        let mut table = guard::table(false);
+        extend(&mut table);
+        add_sender(&mut table.elements, "v2");
+        assert!(table.additions("t").contains(r#"senders { "v2" }"#));
+
+        let frames = "1000/second burst 200 packets";
+        for (kind, rate) in [("advert", frames), ("control", frames), ("frame", frames), ("byte", "2 mbytes/second")] {
+            let rule = format!("update @{kind}_rates {{ iifname limit rate over {rate} }} counter name limited drop");
+            assert!(table.rules.contains(&rule), "{rule}");
+        }
+    }
+}

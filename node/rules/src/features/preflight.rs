@@ -116,4 +116,35 @@ mod tests {
         assert!(check_port(&state, network, node).unwrap_err().message.contains("1022 running containers"));
         assert_eq!(with_interface(&state, node).count(), 1022, "the spare has no port");
     }
+
+    #[test]
+    fn the_names_that_docker_reserves_are_refused() {
+        for name in ["bridge", "host", "none", "default", "docker_gwbridge", "container:web"] {
+            assert_eq!(check_name(name).unwrap_err().reason, Reason::InvalidName, "{name}");
+        }
+        assert_eq!(check_name("container"), Ok(()));
+    }
+
+    #[test]
+    fn without_wireguard_encryption_is_refused_also_as_the_default_of_the_cluster() {
+        let mut state = small_state();
+
+        for (default, wanted, refusal) in [
+            (Encryption::Off, None, None),
+            (Encryption::Off, Some(true), Some(Reason::NoTunnel)),
+            (Encryption::Wanted, None, Some(Reason::NoTunnel)),
+            (Encryption::Wanted, Some(false), None),
+        ] {
+            state.cluster.as_mut().unwrap().encryption = default;
+            assert_eq!(check_encryption(&state, wanted, "").err().map(|refused| refused.reason), refusal);
+        }
+    }
+
+    #[test]
+    fn the_label_for_routers_must_be_a_switch() {
+        let check = |text: &str| check_labels(&[(ALLOW_ROUTERS.into(), text.into())].into());
+
+        assert_eq!(check("yes"), Ok(()));
+        assert_eq!(check("ja").unwrap_err().reason, Reason::InvalidLabel);
+    }
 }

@@ -14,7 +14,7 @@ use crate::containers::labels::keys::RELAY_LABEL;
 use crate::dataplane::path_mtu;
 use crate::dataplane::relay::{Mesh, PathChoice, PathChoices};
 use crate::dataplane::wireguard::{PeerSession, TunnelTest};
-use crate::features::relay::{Moment, Paths, RoundResults, choices_in_kernel};
+use crate::features::relay::{Moment, Paths, RoundResults, choices_in_kernel, public_endpoints, reflectors};
 use crate::reconcile::inputs::Inputs;
 use crate::reconcile::scope::Mark;
 
@@ -91,6 +91,7 @@ fn a_path_changes_only_to_a_path_that_answers() {
         ("a dead host", "d3 - - - d3", "ddddd"),
         ("the return takes 30 s", "d3 3 3 d3 d3 d3 d3 d3 d3 d3 d3 d3 d3 d3", "dd33333333333d"),
         ("the return needs no wait without the relay", "d3 3 3 d d", "dd33d"),
+        ("the losses of a relay do not count against the direct path", "d3 3 3 d d 3", "dd33dd"),
     ];
     for (case, rounds, expected) in cases {
         assert_eq!(Sender::new(cluster(3, 0)).routes(rounds), expected, "{case}");
@@ -180,6 +181,77 @@ fn a_hole_is_primed_punched_and_tried_again_after_a_pause() {
 fn a_hole_is_punched_behind_one_carrier_but_not_to_a_public_node() {
     assert_eq!(punching(&mut Sender::new(cluster(3, 2)), "198.51.100.1:1024", 4), "ppAA");
     assert_eq!(punching(&mut Sender::new(cluster(3, 1)), "203.0.113.1:51871", 4), "....");
+}
+
+#[test]
+fn the_return_of_the_relay_begins_a_new_attempt_at_a_hole() {
+    let other = "203.0.113.1:51871";
+    let mut sender = Sender::new(cluster(3, 2));
+    assert_eq!(punching(&mut sender, other, 11), "ppAAAAAAA..");
+
+    sender.round("-");
+    assert_eq!(punching(&mut sender, other, 1), "p");
+    assert!(sender.paths.needs_endpoints(sender.now()));
+
+    let time_to_live = |endpoint: &str| sender.paths.time_to_live(endpoint.parse().unwrap(), sender.now());
+    assert_eq!([other, "203.0.113.2:51871"].map(time_to_live), [Some(2), None]);
+}
+
+#[test]
+fn three_living_public_nodes_tell_the_endpoints_of_the_nodes_behind_nat() {
+    let state = cluster(7, 2);
+    let endpoint = "203.0.113.1:51871";
+    let heard = |node| public_endpoints(&state, &session_at(Slot::First, node, endpoint));
+
+    assert_eq!(reflectors(&state, &[NodeId(3)].into()), [4, 5, 6].map(NodeId));
+    assert_eq!(heard(2), [(PATH, endpoint.parse().unwrap())].into());
+    assert_eq!(heard(4), BTreeMap::new());
+}
+
+#[test]
+fn a_new_daemon_keeps_an_adopted_relay_for_30_seconds() {
+    let choices = [(PATH, PathChoice { relay: Some(NodeId(3)), endpoint: "203.0.113.1:51871".parse().ok() })].into();
+    let mut sender = Sender { paths: Paths::adopt(&choices), ..Sender::new(cluster(3, 2)) };
+
+    assert_eq!(sender.paths.choices(), choices);
+    assert_eq!(sender.routes(&"d3 ".repeat(11)), "3333333333d");
+}
+
+#[test]
+fn the_path_to_a_removed_node_is_forgotten() {
+    let mut sender = Sender::new(cluster(4, 0));
+    assert_eq!(sender.routes("3"), "3");
+
+    sender.state.nodes.remove(&PEER);
+    assert_eq!(sender.round("3"), PathChoice::default());
+}
+
+#[test]
+fn a_new_path_without_a_direct_answer_gets_quick_probes_for_25_seconds() {
+    let mut sender = Sender { seconds: 97, ..Sender::new(cluster(3, 0)) };
+    sender.round("3");
+
+    for (seconds, expected) in [(100, true), (124, true), (125, false)] {
+        sender.seconds = seconds;
+        assert_eq!(sender.paths.is_unsettled(sender.now()), expected, "{seconds}");
+    }
+}
+
+#[test]
+fn a_failing_path_is_first_in_doubt_and_then_relayed_while_the_relay_answers() {
+    let mut sender = Sender::new(cluster(3, 0));
+    sender.routes(&"d3 ".repeat(10));
+
+    for (working, is_unsettled, relay) in
+        [("d3", false, None), ("3", true, None), ("3", false, Some(3)), ("-", true, Some(3)), ("-", false, None)]
+    {
+        sender.round(working);
+
+        assert_eq!(sender.paths.is_unsettled(sender.now()), is_unsettled, "at {} s", sender.seconds);
+        assert_eq!(sender.paths.troubled().contains(&PEER), !working.contains('d'));
+        assert_eq!(sender.paths.relayed(Slot::First).remove(&PEER), relay.map(NodeId));
+        assert_eq!(sender.paths.relayed(Slot::Second), BTreeMap::new());
+    }
 }
 
 fn want_with(state: &State, choices: &PathChoices) -> Desired {

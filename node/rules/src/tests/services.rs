@@ -1,9 +1,13 @@
 //! Backends, and the objects of services in the kernel.
 
+mod declared;
+mod tables;
+
 use pontoon_model::container::Health;
 use pontoon_model::host_link::{Exposure, HostLink};
 use pontoon_model::id::{NetworkId, ServiceId};
-use pontoon_model::object::{NodeState, Placement, Sandbox};
+use pontoon_model::object::{HostRoute, NodeState, Placement, Sandbox};
+use pontoon_model::rejection::Reason;
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::{PublishedPort, VirtualService};
 use pontoon_model::time::Timestamp;
@@ -17,7 +21,9 @@ use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
 use crate::dataplane::nft::{self, Value};
 use crate::dataplane::object::{Place, Scope};
-use crate::features::services::{Flow, behind_port, warnings};
+use crate::features::services::{
+    Flow, behind_port, check_name, check_routes, is_port_of_runtime, udp_backends, wanted_ports, warnings,
+};
 use crate::reconcile::inputs::Plan;
 use crate::reconcile::scope::Mark;
 
@@ -57,6 +63,29 @@ fn add_link(state: &mut State, number: u16, exposure: Option<Exposure>) {
     state.host_links.insert((NET, host.node), link);
     state.endpoints.insert(host.id, host);
     state.reindex();
+}
+
+/// Returns a port of `pontoon publish add` on all nodes.
+fn published(mapping: &str) -> PublishedPort {
+    PublishedPort::of_mappings(&[mapping.parse().unwrap()], &Selector::default(), false).remove(0)
+}
+
+fn named(name: &str) -> Selector {
+    Selector(vec![Term::Name(name.into())])
+}
+
+fn route(destination: &str, device: &str) -> HostRoute {
+    HostRoute { destination: destination.parse().unwrap(), device: device.into() }
+}
+
+fn problems(state: &State) -> Vec<String> {
+    warnings(state, &ContainerFacts::default(), false).into_iter().map(|warning| warning.text).collect()
+}
+
+/// Asserts that there is exactly one text, and that the text has a part.
+#[track_caller]
+fn assert_only(texts: &[String], part: &str) {
+    assert!(matches!(texts, [only] if only.contains(part)), "{part:?} in {texts:#?}");
 }
 
 fn states(state: &State, facts: &ContainerFacts) -> Vec<BackendState> {
@@ -266,4 +295,131 @@ fn a_pass_over_one_service_restores_a_lost_table_with_all_services() {
     kernel.remove(&Key::Table(Place::Sandbox(sandbox(0)), nft::Family::Ip));
     pass(&mut kernel, &old, &new, []);
     assert_eq!(kernel.objects, settled(&new).objects);
+}
+
+#[test]
+fn a_node_wants_only_the_ports_that_select_the_node() {
+    let mut state = crowd(2);
+    add_service(&mut state, 2, &[2]).published[0].nodes = named("node1");
+
+    assert_eq!(wanted_ports(&state, ME), [(NET, ["2/udp".parse().unwrap()].into())].into());
+    assert_eq!(wanted_ports(&state, NodeId(2)), BTreeMap::new());
+}
+
+#[test]
+fn only_running_local_backends_of_a_udp_port_need_rules_for_udp() {
+    let mut state = crowd(4);
+    add_service(&mut state, 2, &[2, 3, 240]);
+    add_service(&mut state, 4, &[4]).published = vec![published("80")];
+    state.endpoints.get_mut(&EndpointId(3)).unwrap().state = EndpointState::Stopped;
+
+    assert_eq!(udp_backends(&state, ME, &ContainerFacts::default()), [(EndpointId(2), sandbox(1))].into());
+}
+
+#[test]
+fn a_container_of_a_runtime_holds_a_port_only_at_a_common_address() {
+    for (egress_host, address, wanted, expected) in [
+        (Some(2), "192.0.2.1", "80", true),
+        (Some(2), "0.0.0.0", "192.0.2.1:80:80", true),
+        (Some(2), "192.0.2.2", "192.0.2.1:80:80", false),
+        (Some(2), "0.0.0.0", "8080", false),
+        (None, "0.0.0.0", "80", false),
+    ] {
+        let mut state = crowd(2);
+        let holder = state.endpoints.get_mut(&EndpointId(2)).unwrap();
+        holder.egress_host = egress_host;
+        holder.ports = vec![format!("{address}:80->8080/tcp")];
+
+        assert_eq!(is_port_of_runtime(&state, ME, &published(wanted)), expected, "{address} {wanted}");
+    }
+}
+
+#[test]
+fn a_host_cannot_join_a_network_that_overlaps_its_route() {
+    let check = |route| check_routes(&network(1, false, false), &HostFacts { routes: vec![route], ..facts() });
+
+    assert_eq!(check(route("10.0.0.0/16", "eth0")).unwrap_err().reason, Reason::RouteOverlap);
+    assert_eq!(check(route("10.0.2.0/24", "eth0")), Ok(()));
+    assert_eq!(check(route("10.0.0.0/16", "advisory route")), Ok(()));
+}
+
+#[test]
+fn a_partial_state_does_not_miss_the_backends_of_an_unknown_network() {
+    let mut state = crowd(2);
+    add_service(&mut state, 1, &[]);
+    assert_eq!(warnings(&state, &ContainerFacts::default(), true).len(), 1);
+
+    state.endpoints.clear();
+    state.reindex();
+    assert_eq!(warnings(&state, &ContainerFacts::default(), true), []);
+    assert_only(&problems(&state), "the selector name=nobody matches no container");
+}
+
+#[test]
+fn backend_513_is_a_warning() {
+    let with_backends = |count: u64| {
+        let net = network(1, false, false);
+        let replica = |id| Endpoint { aliases: vec!["web".into()], ..endpoint(id * 2, &net, 1, id, None) };
+        let mut state = state(vec![net.clone()], (1..=count).map(replica).collect());
+        add_service(&mut state, 1, &[]).selector = named("web");
+        problems(&state)
+    };
+
+    assert_eq!(with_backends(512), [""; 0]);
+    assert_only(&with_backends(513), "uses only its first 512 backends");
+}
+
+#[test]
+fn a_port_on_no_host_or_on_65_hosts_is_a_warning() {
+    let mut state = crowd(2);
+    add_service(&mut state, 2, &[2]).published[0].nodes = named("edge");
+    assert_only(&problems(&state), "publishes port 2/udp nowhere: name=edge matches no node");
+
+    let edge = |id| (NodeId(id), Node { id: NodeId(id), name: "edge".into(), ..node(1, &[]) });
+    state.nodes.extend((1..=64).map(edge));
+    assert_eq!(problems(&state), [""; 0]);
+
+    state.nodes.extend([edge(65)]);
+    assert_only(&problems(&state), "on the first 64 of 65 nodes only");
+}
+
+#[test]
+fn a_port_at_an_address_that_no_host_can_have_is_a_warning() {
+    let mut state = crowd(2);
+    state.nodes.get_mut(&ME).unwrap().routes =
+        vec![route("192.0.2.0/24", "eth0"), route("198.51.100.0/24", "advisory route")];
+    let mut at = |address: &str| {
+        add_service(&mut state, 1, &[2]).published = vec![published(&format!("{address}:80:80"))];
+        problems(&state)
+    };
+
+    for address in ["0.0.0.0", "127.0.0.1", "192.168.140.202", "192.0.2.7"] {
+        assert_eq!(at(address), [""; 0]);
+    }
+    for address in ["198.51.100.7", "203.0.113.7"] {
+        assert_only(&at(address), &format!("at {address}, which is in no subnet"));
+    }
+}
+
+#[test]
+fn the_warning_about_a_taken_port_names_its_running_container() {
+    let mut state = crowd(4);
+    let port = add_service(&mut state, 2, &[2]).published[0].port;
+    add_link(&mut state, 1, None);
+    state.host_links.get_mut(&(NET, ME)).unwrap().taken = [port].into();
+    state.endpoints.get_mut(&EndpointId(4)).unwrap().ports = vec!["0.0.0.0:1-2->81-82/udp".into()];
+    assert_only(&problems(&state), "port 2/udp on node node1: container c4 has the port through Docker");
+
+    state.endpoints.get_mut(&EndpointId(4)).unwrap().state = EndpointState::Stopped;
+    assert_only(&problems(&state), "port 2/udp on node node1: another program uses the port");
+}
+
+#[test]
+fn a_service_must_not_hide_the_name_of_a_container_outside_the_service() {
+    let mut state = crowd(4);
+    assert_eq!(check_name(&state, NET, "c2", &named("c2")), Ok(()));
+    assert_eq!(check_name(&state, NET, "c4", &named("c2")).unwrap_err().reason, Reason::ServiceNameTaken);
+
+    add_service(&mut state, 1, &[2]).name = "c4".into();
+    assert_only(&problems(&state), "hides the name of container c4");
 }

@@ -4,12 +4,15 @@ use pontoon_model::command::{Command, ConfigureNetwork};
 use pontoon_model::encryption::{ReportTunnel, RotateKeys, Slot, Tunnel, TunnelKey};
 use pontoon_model::entry::{Entry, RequestId};
 use pontoon_model::id::NetworkId;
+use pontoon_model::level::RELAYS;
 use pontoon_model::switch::SwitchStep;
 
 use super::encryption::{encrypted, node_mut, rotating, with_tunnels};
 use super::*;
 use crate::dataplane::object::Scope;
-use crate::features::switching::{KeyChore, Proof, TunnelOptions, key_chore, may_have_missed_a_switch, reached_steps};
+use crate::features::switching::{
+    KeyChore, Proof, TunnelOptions, inner_key_chore, key_chore, may_have_missed_a_switch, reached_steps,
+};
 
 const OPTIONS: TunnelOptions = TunnelOptions { port: 51871, public_addr: None };
 
@@ -149,4 +152,29 @@ fn only_a_plain_network_beside_wireguard_delays_the_first_pass() {
         [small_state(), beside, encrypted(None)].map(|state| may_have_missed_a_switch(&state, ME)),
         [false, true, false]
     );
+}
+
+#[test]
+fn two_nodes_behind_nat_must_reach_each_other_only_if_a_relay_exists() {
+    for (homes, needed) in [(2, [NodeId(2)].into()), (3, BTreeSet::new())] {
+        let mut state = encrypted(Some(SwitchStep::Adding));
+        for (node, n) in state.nodes.values_mut().zip(1_u8..) {
+            node.behind_nat = n <= homes;
+            node.tunnel.as_mut().unwrap().inner_key = Some(TunnelKey([!n; 32]));
+        }
+
+        assert_eq!(reached_steps(&state, ME, LogIndex(7), &[])[0].1, Some(Proof::Tunnels(needed)));
+    }
+}
+
+#[test]
+fn an_older_tunnel_reports_its_inner_key_once_the_cluster_has_relays() {
+    let mut state = encrypted(None);
+    assert_eq!(inner_key_chore(&state, ME), None);
+
+    state.cluster.as_mut().unwrap().feature_level = RELAYS;
+    assert_eq!(inner_key_chore(&state, ME), Some(KeyChore::Report(fixtures::tunnel(1))));
+
+    node_mut(&mut state, 1).tunnel.as_mut().unwrap().inner_key = Some(TunnelKey([9; 32]));
+    assert_eq!(inner_key_chore(&state, ME), None);
 }

@@ -123,4 +123,20 @@ mod tests {
         assert_eq!(pairing(0), [2, 2]);
         assert_eq!(BTreeSet::from_iter((1..=4).map(pairing)), [[2, 2], [2, 3], [3, 2], [3, 3]].into());
     }
+
+    #[test]
+    fn the_clock_takes_over_25_seconds_after_a_change() {
+        let at = |uptime, wall: u64| Moment { uptime: Duration::from_secs(uptime), wall: Timestamp(wall * 1000) };
+        let mut hole = Hole::default();
+        hole.restart(at(0, 215));
+
+        for (now, phase, time_to_live) in [
+            (at(24, 239), Phase::Punching, 2),
+            (at(25, 240), Phase::Priming, 3),
+            (at(49, 264), Phase::Punching, 3),
+            (at(50, 265), Phase::Paused, 3),
+        ] {
+            assert_eq!((hole.phase(now), hole.time_to_live(false, now)), (phase, time_to_live), "{now:?}");
+        }
+    }
 }

@@ -123,3 +123,71 @@ impl Translations {
         self.ports.get(&flow.port).filter(|target| is_to_host && target.addresses.covers(flow.address))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::fixtures::world::ip;
+    use pontoon_model::port::PortMapping;
+
+    use super::*;
+    use crate::dataplane::egress;
+    use crate::tests::{ME, facts, sandbox, small_state};
+
+    fn flow(address: &str, backend: &str) -> Flow {
+        Flow { address: ip(address), port: "53/udp".parse().unwrap(), backend: ip(backend) }
+    }
+
+    /// Returns the translations of the host 192.0.2.1, whose port 53 at an address leads to 10.0.1.4:5353.
+    fn with_port(address: &str) -> Translations {
+        let mapping: PortMapping = format!("{address}:53:5353/udp").parse().unwrap();
+        let target = PortTarget { port: 5353, addresses: mapping.addresses, backends: vec![ip("10.0.1.4")] };
+        let ports = [("53/udp".parse().unwrap(), target)].into();
+        Translations { ports, local: vec![ip("192.0.2.1")], ..Translations::default() }
+    }
+
+    #[test]
+    fn the_flows_of_a_removed_port_are_stale_at_its_earlier_address() {
+        for address in ["127.0.0.1", "192.0.2.1"] {
+            let flow = flow(address, "10.0.1.4");
+
+            assert!(!with_port(address).is_stale(&Place::Host, flow), "{address}");
+            assert!(Translations::default().after(with_port(address)).is_stale(&Place::Host, flow), "{address}");
+        }
+    }
+
+    #[test]
+    fn a_former_address_also_counts_as_a_service() {
+        let addresses @ [service, former, _] = ["10.0.1.100", "10.0.1.7", "10.0.1.4"].map(ip);
+        let services = [(service, Vec::new()), (former, Vec::new())].into();
+        let work = Translations { services, former: [former].into(), ..Translations::default() };
+
+        assert_eq!(addresses.map(|address| work.is_service(address)), [true, true, false]);
+        assert_eq!(addresses.map(|address| work.is_former(address)), [false, true, false]);
+    }
+
+    #[test]
+    fn an_untranslated_flow_to_a_port_of_an_engine_is_stale_in_its_container() {
+        let engine_ports = [(sandbox(1), vec![EnginePorts::parse("0.0.0.0:5353->53/udp").unwrap()])].into();
+        let work = Translations { engine_ports, ..Translations::default() };
+        let places = [&Place::Host, &Place::Sandbox(sandbox(1)), &Place::Sandbox(sandbox(2))];
+
+        assert_eq!(places.map(|place| work.translates_own_addresses(place)), [true, true, false]);
+        assert_eq!(places.map(|place| work.is_stale(place, flow("172.18.0.2", "172.18.0.2"))), [false, true, false]);
+        assert!(!work.is_stale(places[1], flow("172.18.0.2", "10.0.1.4")));
+    }
+
+    #[test]
+    fn a_flow_on_the_host_must_reach_the_present_target_of_its_port() {
+        let state = small_state();
+        let mut interfaces = egress::interfaces(&state, &state.nodes[&ME], &facts());
+        interfaces[0].ports.extend(EnginePorts::parse("0.0.0.0:53->5353/udp"));
+        let of_runtime = Translations { runtime_ports: RuntimePorts::of(&interfaces), ..Translations::default() };
+
+        for (work, backend) in [(with_port("0.0.0.0"), "10.0.1.4"), (of_runtime, "172.18.0.2")] {
+            let flow = flow("192.0.2.1", backend);
+
+            assert_eq!([5353, 53].map(|port| work.has_other_target(&Place::Host, flow, port)), [false, true]);
+            assert!(!work.has_other_target(&Place::Sandbox(sandbox(1)), flow, 53));
+        }
+    }
+}

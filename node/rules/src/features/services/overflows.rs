@@ -135,4 +135,15 @@ mod tests {
         assert!(after((full, 60)).contains("nf_conntrack_max=200"));
         assert_eq!(after((full, 61)) + &after((TableUse { limit: 200, ..full }, 2)), "");
     }
+
+    #[test]
+    fn drops_add_up_in_a_table_that_is_over_90_percent_full() {
+        let with = |tracked| {
+            let figures = |dropped| TableUse { tracked, dropped, ..OLD };
+            warnings_after(&[(OLD, 0), (figures(9), 1), (figures(12), 2)])
+        };
+
+        assert_eq!(with(90), "");
+        assert!(with(91).contains("has lost 5 flows"));
+    }
 }

@@ -220,3 +220,31 @@ fn mix(value: u64) -> u64 {
     let value = (value ^ value >> 27).wrapping_mul(0x94d0_49bb_1331_11eb);
     value ^ value >> 31
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_number_of_chains_grows_in_large_steps() {
+        assert_eq!([0, 32, 33, 128, 129, 513].map(slots_for), [32, 32, 128, 128, 512, 512]);
+    }
+
+    #[test]
+    fn the_hash_gives_the_sequence_of_splitmix64() {
+        const GAMMA: u64 = 0x9e37_79b9_7f4a_7c15;
+
+        assert_eq!([GAMMA, GAMMA.wrapping_mul(2)].map(mix), [0xe220_a839_7b1d_cdaf, 0x6e78_9e6a_a1b9_65f4]);
+    }
+
+    /// Another choice would move the clients of each sticky service during an upgrade.
+    #[test]
+    fn every_release_gives_a_sticky_client_the_same_backend() {
+        let address = |host: u8| IpAddr::from([10, 0, 1, host]);
+        let pool = Pool { sticky: true, backends: [4, 5, 6].map(address).into(), ..Pool::default() };
+
+        for (client, backend) in (10..).zip([4, 6, 5, 5, 5, 5, 4, 6]) {
+            assert_eq!(pool.backends_by_slot(&Dialect::of(Family::V4), Some(address(client))), [address(backend)]);
+        }
+    }
+}
