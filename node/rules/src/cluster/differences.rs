@@ -144,3 +144,45 @@ pub fn check_network(
         format!("run {remove} first; pontoon network set --help lists what can change in place"),
     )
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::fixtures::world::{World, ip, with_subnets};
+
+    use super::*;
+
+    #[test]
+    fn an_address_is_compared_with_the_address_of_its_family() {
+        let compare = |wanted| {
+            let differences = Differences::of("web".into()).addresses(&["10.0.0.2", "fd00::2"].map(ip), &[ip(wanted)]);
+            differences.check(Reason::EndpointNameTaken, "remove it").map_err(|rejection| rejection.message)
+        };
+
+        assert_eq!(compare("10.0.0.2"), Ok(()));
+        assert_eq!(compare("fd00::3").unwrap_err(), "web exists, but the address is fd00::2, not fd00::3");
+    }
+
+    #[test]
+    fn subnets_and_reservations_are_compared_within_their_family() {
+        let request = |subnets: &[&str], reserved| CreateNetwork {
+            reservations: vec![("db".into(), ip(reserved))],
+            ..with_subnets("app", subnets)
+        };
+        let both = ["10.7.0.0/24", "fd00:7::/64"];
+        let mut world = World::founded();
+        let network = world.network(CreateNetwork { ipv6: true, ..request(&both, "10.7.0.9") });
+
+        for (wanted, difference) in [
+            (request(&both, "10.7.0.9"), None),
+            (CreateNetwork { ipv6: true, ..request(&[], "10.7.0.9") }, None),
+            (request(&["10.7.0.0/24"], "10.7.0.9"), Some("--ipv6 is true, not false")),
+            (request(&["fd00:8::/64"], "10.7.0.9"), Some("--subnet is fd00:7::/64, not fd00:8::/64")),
+            (request(&both, "10.7.0.8"), Some("the reservation for db is 10.7.0.9, not 10.7.0.8")),
+            (request(&both, "fd00:7::9"), Some("the reservation for db is none, not fd00:7::9")),
+        ] {
+            let rejection = check_network(&world.state, &network, &wanted, false, None).err();
+            let expected = difference.map(|text| format!("network app exists, but {text}"));
+            assert_eq!(rejection.map(|rejection| rejection.message), expected);
+        }
+    }
+}

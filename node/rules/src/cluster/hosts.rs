@@ -175,4 +175,12 @@ mod tests {
         let down: Vec<u64> = (3..=100).collect();
         assert_eq!(chosen(&cluster(100, &down), true, &down[..97], &[], 2)[..2], [100, 3]);
     }
+
+    #[test]
+    fn the_cause_of_an_outage_tells_the_fate_of_the_containers() {
+        assert!(Outage::HostDown.cause().contains("its containers are unreachable"));
+        for outage in [Outage::DaemonDown, Outage::DaemonHung] {
+            assert!(outage.cause().contains("its containers keep their network"), "{outage:?}");
+        }
+    }
 }

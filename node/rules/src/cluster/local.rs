@@ -42,3 +42,22 @@ pub const MAX_PORTS: usize = 1_022;
 pub fn has_port(state: &State, network: NetworkId, node: NodeId) -> bool {
     state.endpoints_of_node(node).filter(|endpoint| endpoint.network == network && endpoint.is_up()).count() < MAX_PORTS
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::object::EndpointState::{Active, Spare, Stopped};
+
+    use super::*;
+    use crate::fixtures::{self, ME};
+
+    #[test]
+    fn only_the_next_spare_beside_a_running_container_has_an_interface() {
+        let [used, idle] = [1, 2].map(|id| fixtures::network(id, false, false));
+        let rows = [(1, &used, Stopped), (2, &used, Active), (3, &used, Spare), (4, &used, Spare), (5, &idle, Spare)];
+        let endpoints = rows.map(|(id, on, state)| Endpoint { state, ..fixtures::endpoint(id, on, ME.0, id, None) });
+        let state = fixtures::state(vec![used.clone(), idle], endpoints.into());
+
+        assert_eq!(Vec::from_iter(with_interface(&state, ME).map(|endpoint| endpoint.id.0)), [2, 3]);
+        assert_eq!(Vec::from_iter(local_networks(&state, ME)), [&used]);
+    }
+}

@@ -182,6 +182,7 @@ mod tests {
         table.note_outage(ONE, Some(Outage::HostDown));
         table.note_outage(TWO, Some(Outage::DaemonDown));
         assert_eq!((&*table.dead_hosts(), table.returned()), (&[ONE].into(), vec![]));
+        assert_eq!(table.outages(), [(ONE, Outage::HostDown), (TWO, Outage::DaemonDown)].into());
 
         table.note_outage(ONE, None);
         table.note_outage(TWO, None);
@@ -189,5 +190,15 @@ mod tests {
 
         table.confirm(ONE);
         assert_eq!(table.doubts(), Doubts::default());
+    }
+
+    #[test]
+    fn a_round_has_the_next_number_and_forgets_former_peers() {
+        let mut probes = Probes::default();
+        assert_eq!(probes.begin_round(&[ONE, TWO].into()), 0);
+        probes.note(&[ONE, TWO].into(), &BTreeMap::new());
+
+        assert_eq!(probes.begin_round(&[TWO].into()), 1);
+        assert_eq!(probes.silent(), [TWO].into());
     }
 }

@@ -66,3 +66,79 @@ pub fn left_behind(old: &State, me: NodeId, new: &State) -> Vec<String> {
 fn rules(state: &State, network: NetworkId) -> BTreeSet<(&Peers, &Peers, Option<&Target>, &[Traffic])> {
     state.rules_of(network).map(|rule| (&rule.from, &rule.to, rule.out.as_ref(), &rule.ports[..])).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::id::ServiceId;
+    use pontoon_model::object::{Endpoint, EndpointState};
+    use pontoon_model::owner::Runtime;
+    use pontoon_model::selector::Selector;
+    use pontoon_model::service::VirtualService;
+
+    use super::*;
+    use crate::fixtures::{ME, endpoint, network, state};
+
+    #[test]
+    fn containers_move_only_to_a_network_with_their_protections() {
+        let open = network(1, false, false);
+        let enforcing = |label: &str| Network { labels: [(label.into(), "enforce".into())].into(), ..open.clone() };
+
+        for (protected, reason) in [
+            (enforcing(PolicyMode::LABEL), "the cluster's network does not enforce its policy"),
+            (enforcing(PolicyMode::EGRESS_LABEL), "the cluster's network does not enforce its egress rules"),
+            (network(1, false, true), "the cluster's network is not internal"),
+        ] {
+            assert_eq!(check_protection(&protected, &open), Err(reason));
+            assert_eq!(check_protection(&protected, &protected), Ok(()), "{reason}");
+            assert_eq!(check_protection(&open, &protected), Ok(()), "{reason}");
+        }
+    }
+
+    #[test]
+    fn running_containers_outside_docker_lose_their_network() {
+        let net = network(1, false, false);
+        let attached = |id| endpoint(id, &net, ME.0, id, None);
+        let docker = |id| Endpoint { engine_id: Some(format!("e{id}")), ..attached(id) };
+        let podman = Endpoint { runtime: Some(Runtime::Podman), ..docker(3) };
+        let stopped = Endpoint { state: EndpointState::Stopped, ..attached(4) };
+        let old = state(vec![net.clone()], vec![attached(1), docker(2), podman, stopped]);
+
+        let expected = [
+            "container c1 has lost its network: repeat its pontoon attach",
+            "container c3 has lost its network: restart it",
+        ];
+        assert_eq!(left_behind(&old, ME, &state(vec![net], Vec::new())), expected);
+    }
+
+    #[test]
+    fn lost_encryption_and_lost_services_without_a_label_get_warnings() {
+        let net = network(1, false, false);
+        let mut old = state(vec![Network { encrypted: true, ..net.clone() }], Vec::new());
+        for (id, name, declared) in [(1, "kept", false), (2, "lost", false), (3, "labelled", true)] {
+            let service = VirtualService {
+                id: ServiceId(id),
+                network: net.id,
+                name: name.into(),
+                selector: Selector::default(),
+                addresses: Vec::new(),
+                former_addresses: Vec::new(),
+                sticky: false,
+                declared,
+                published: Vec::new(),
+                drained: Vec::new(),
+                created: old.clock,
+            };
+            old.services.insert((net.id, service.id), service);
+        }
+
+        let mut new = old.clone();
+        new.networks.insert(net.id, net);
+        new.services.retain(|_, service| service.name == "kept");
+
+        let expected = [
+            "the encryption of network net1 is not as this host knew it: see pontoon network ls",
+            "the cluster lacks the service lost.net1: create it again if you need it",
+        ];
+        assert_eq!(left_behind(&old, ME, &new), expected);
+    }
+}

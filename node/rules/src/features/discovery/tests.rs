@@ -1,7 +1,10 @@
 //! Views, answers and events from values. The scenarios compare the answers with those of a real engine.
 
 mod parity;
+mod reads;
 mod runtimes;
+mod sharing;
+mod streams;
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -134,9 +137,13 @@ impl Host {
         &mut self.state.listings.get_mut(&(PROXY, endpoint)).unwrap().containers[0]
     }
 
-    fn view_of(&self, caller: &Caller) -> Result<View, ApiError> {
+    fn sources(&self) -> Sources<'_> {
         let Self { state, inventory, dead, doubts, .. } = self;
-        let sources = Sources { state, me: ME, observes: false, inventory: Some(inventory), dead, doubts };
+        Sources { state, me: ME, observes: false, inventory: Some(inventory), dead, doubts }
+    }
+
+    fn view_of(&self, caller: &Caller) -> Result<View, ApiError> {
+        let sources = self.sources();
         View::of(&sources, &sources.scope(caller)?)
     }
 
@@ -228,11 +235,39 @@ fn root_sees_each_network_with_discovery_and_other_users_of_the_host_nothing() {
 }
 
 #[test]
+fn root_of_an_observer_sees_its_bridges_and_only_the_networks_of_its_node() {
+    let host = Host::new();
+    let scope = Sources { observes: true, ..host.sources() }.scope(&Caller::Root).unwrap();
+
+    assert_eq!(Vec::from_iter(scope.networks.into_keys()), [PROXY]);
+    assert_eq!(Vec::from_iter(scope.bridges), ["id-back", "id-front"]);
+}
+
+#[test]
+fn only_root_and_local_containers_are_known_callers() {
+    let mut host = Host::new();
+    host.remote("app", &[PROXY]);
+
+    let callers = [Caller::Root, Caller::RootOnHostNetwork, container(1), container(2), Caller::HostUser];
+    assert_eq!(callers.map(|caller| caller.is_known(&host.state, ME)), [true, true, true, false, false]);
+}
+
+#[test]
+fn a_restarted_caller_waits_for_the_inventory_of_its_new_run() {
+    let mut host = Host::new();
+    host.local("tool", &["net1"]).attachments.get_mut("net1").unwrap().endpoint_id = "earlier".into();
+
+    let refusal = host.view_of(&container(2)).unwrap_err();
+    assert_eq!(refusal, ApiError::not_ready("pontoond has not read this container from Docker yet"));
+}
+
+#[test]
 fn a_caller_without_discovery_gets_the_cure_and_an_early_caller_no_empty_list() {
     let mut host = Host::new();
     host.local("unshared", &["net3", "front"]);
     let refusal = host.view_of(&container(2)).unwrap_err();
     assert!(refusal.status == 403 && refusal.message.contains("--discover"), "{refusal:?}");
+    assert!(refusal.message.ends_with("docker network connect NETWORK CONTAINER"), "{refusal:?}");
 
     // The engine has started a container, and the node knows neither its namespace nor its bridges.
     let id = host.local("starting", &["net1"]).listed.id.clone();
@@ -269,6 +304,7 @@ fn a_container_that_cannot_serve_dies_at_once_and_starts_again() {
         ("host down", &|host| host.dead = [REMOTE].into()),
         ("unreachable", &|host| host.doubts.plain = [REMOTE].into()),
     ];
+    host.state.endpoints.get_mut(&app).unwrap().aliases = vec!["www".into()];
     let healthy = host.state.clone();
     for (reason, cause) in causes {
         assert_eq!(host.actions(cause), ["die"], "{reason}");
@@ -277,6 +313,9 @@ fn a_container_that_cannot_serve_dies_at_once_and_starts_again() {
         let entry = &host.get("/containers/json?all=1").unwrap()[0];
         assert_eq!(entry["Status"], format!("Withdrawn ({reason})"));
         assert_eq!(entry["NetworkSettings"]["Networks"]["net1"]["IPAddress"], "");
+
+        let network = &host.get("/containers/app/json").unwrap()["NetworkSettings"]["Networks"]["net1"];
+        assert_eq!((&network["NetworkID"], &network["Aliases"]), (&json!("id-net1"), &json!(["www"])));
 
         let recover = |host: &mut Host| {
             host.state = healthy.clone();
@@ -296,6 +335,11 @@ fn a_restarted_container_waits_for_the_listing_of_its_new_run() {
     let restart = |host: &mut Host| host.state.endpoints.get_mut(&app).unwrap().engine_id = Some("again".into());
     assert_eq!(host.actions(restart), ["die"]);
 
+    for (listed, served) in [("stopping", "exited"), ("restarting", "restarting"), ("running", "exited")] {
+        host.listing(app).status = listed.into();
+        assert_eq!(host.get("/containers/app/json").unwrap()["State"]["Status"], served, "{listed}");
+    }
+
     let list = |host: &mut Host| {
         host.state.listings.get_mut(&(PROXY, app)).unwrap().engine_id = Some("again".into());
         host.listing(app).service.health = Some(Health::Starting);
@@ -314,6 +358,7 @@ fn each_change_has_an_event_at_which_a_proxy_reloads() {
     assert_eq!(host.actions(|host| host.listing(app).labels.clear()), ["start"]);
     assert_eq!(host.actions(|host| host.listing(app).name = "web".into()), ["rename", "start"]);
     assert_eq!(host.actions(|host| host.listing(app).status = "paused".into()), ["pause"]);
+    assert_eq!(host.actions(|host| host.listing(app).image = "retagged".into()), [""; 0]);
     assert_eq!(host.actions(|host| host.listing(app).status = "running".into()), ["unpause"]);
     assert_eq!(host.actions(|host| host.listing(app).started_ns += 1), ["die", "start", "health_status: healthy"]);
     assert_eq!(host.actions(|host| assert!(host.remote("far", &[OTHER]) > app)), [""; 0]);
@@ -396,6 +441,11 @@ fn bad_requests_get_the_reason() {
         (r#"/containers/json?filters={"expose":["http"]}"#, 400, "a port"),
         (r#"/containers/json?filters={"label":["password=1"]}"#, 400, "--discover"),
         (r#"/containers/json?filters={"before":["nobody"]}"#, 404, "No such container"),
+        (r#"/containers/json?filters={"label":["password"]}"#, 400, "--discover"),
+        (r#"/containers/json?filters={"name":["(a{99}){99}"]}"#, 400, "a short regular expression"),
+        ("/containers//json", 404, "No such container"),
+        ("/networks/id-", 400, "several networks"),
+        ("/v/info", 404, "page not found"),
         ("/containers/json?filters=[", 400, "JSON"),
         ("/containers/json?limit=many", 400, "no number"),
         ("/containers/proxy/logs", 404, "Docker's own socket"),
@@ -476,6 +526,7 @@ fn ages_have_dockers_words() {
 
     for (seconds, text) in [
         (0, "Less than a second"),
+        (1, "1 second"),
         (59, "59 seconds"),
         (119, "About a minute"),
         (hour - 1, "59 minutes"),

@@ -98,6 +98,7 @@ mod tests {
             assert_eq!(!caught_clients(&state, ME, &[].into()).is_empty(), expected, "{} {label:?}", own.owner_name());
             assert!(caught_clients(&state, ME, &[own.id].into()).is_empty());
             assert_eq!(!placed(&state, ME).is_empty(), own == &docker);
+            assert_eq!(gets_names(&state, own), expected || own == &docker);
         }
     }
 

@@ -70,4 +70,12 @@ mod tests {
             assert_eq!(servers(&state, &[&own], &chosen, &[stub]), Vec::from_iter(expected), "{internal} {chosen:?}");
         }
     }
+
+    #[test]
+    fn only_the_egress_label_restricts_a_network() {
+        let networks = [(1, PolicyMode::LABEL), (2, PolicyMode::EGRESS_LABEL)]
+            .map(|(id, key)| Network { labels: [(key.into(), "enforce".into())].into(), ..network(id, false, false) });
+
+        assert_eq!(enforcing(&state(networks.into(), Vec::new())), [NetworkId(2)].into());
+    }
 }

@@ -1,5 +1,7 @@
 //! Tests of the names with the details of the local containers.
 
+use pontoon_model::workload::Workload;
+
 use super::*;
 use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenNetwork};
 use crate::engine::detail_changes;
@@ -124,6 +126,37 @@ fn an_alias_on_a_bridge_is_left_to_docker_until_its_last_container_ends() {
         assert_eq!(Vec::from_iter(changes.keys()), [ended], "the other containers keep their details");
         details.apply(changes);
         assert_eq!(world.answer_with(&details, "db"), expected);
+    }
+}
+
+#[test]
+fn a_name_on_a_bridge_leads_to_the_ids_of_its_containers() {
+    let mut world = World::new();
+    assert!(!world.look(&world.details(), |directory| directory.has_engine_network()));
+
+    world.connect("web", "shop", "b1").links = [("store".to_owned(), "cache".to_owned())].into();
+    world.connect("cache", "shop", "b2");
+    world.look(&world.details(), |directory| {
+        assert!(directory.has_engine_network());
+        for name in ["cache", "cache.shop", "store"] {
+            assert_eq!(directory.of_engine(name), Some(("shop".into(), vec!["cache-id".into()])), "{name}");
+        }
+        assert_eq!(directory.of_engine("db"), None);
+    });
+}
+
+#[test]
+fn the_name_of_a_waiting_container_is_not_left_to_docker() {
+    for (role, waits) in [("serving 1 db", false), ("waiting 0 db", true)] {
+        let mut world = World::new();
+        let labels = [("pontoon.single".into(), "true".into()), ("role.pontoon".into(), role.into())];
+        let workload = Workload::of(&world.state.endpoints[&EndpointId(5)], labels.into(), false);
+        world.state.workloads.insert((workload.network, workload.endpoint), workload);
+
+        world.look(&world.details(), |directory| {
+            assert_eq!(directory.has_waiting("db.net2"), waits);
+            assert_eq!(directory.is_without("db.net2", Family::V4), waits);
+        });
     }
 }
 

@@ -3,6 +3,7 @@
 use pontoon_model::host_link::{Exposure, HostLink};
 use pontoon_model::object::Labels;
 
+use super::super::labels::routing_labels;
 use super::super::local::LocalContainers;
 use super::*;
 
@@ -95,6 +96,29 @@ fn a_stopping_container_keeps_its_address_for_a_sidecar_without_a_replica() {
 }
 
 #[test]
+fn a_sidecar_with_a_replica_leaves_with_its_stopping_owner_on_another_host() {
+    let mut host = Host::new();
+    let vpn = host.remote("vpn", &[PROXY]);
+    let sidecar = host.listed("sidecar");
+    host.state.listings.get_mut(&(PROXY, vpn)).unwrap().containers.push(sidecar);
+    assert_eq!(host.names("/containers/json"), ["sidecar", "vpn", "proxy"]);
+
+    // The proxy has the same labels, and so counts as the replica of both.
+    host.listing(vpn).status = ListedContainer::STOPPING.into();
+    assert_eq!(host.names("/containers/json"), ["proxy"]);
+}
+
+#[test]
+fn replicas_may_differ_in_their_node_number_and_weight() {
+    let text = "com.docker.compose.service=web traefik.port=80 com.docker.pontoon.node=a \
+                com.docker.compose.container-number=2 traefik.http.services.web.loadbalancer.server.Weight=3";
+    let replica = ListedContainer { labels: labels(text), ..ListedContainer::default() };
+
+    let keys = Vec::from_iter(routing_labels(&replica).map(|(key, _)| key));
+    assert_eq!(keys, ["com.docker.compose.service", "traefik.port"]);
+}
+
+#[test]
 fn a_container_with_the_network_of_another_host_has_the_address_of_that_host() {
     let mut host = Host::new();
     assert_eq!(host.actions(|host| host.on_remote_host("exporter", "traefik.enable=true")), ["create", "start"]);
@@ -161,6 +185,7 @@ fn a_labelled_container_that_no_other_host_sees_gets_a_warning() {
         (&["none"], "traefik.x=1", Some("create container app again, on network net1")),
         (&["back"], "traefik.x=1 com.docker.compose.project=a", Some("and add the network to the Compose file")),
         (&["back"], "traefik.enable=false traefik.x=1", None),
+        (&["back"], "traefik.tls=false other.enable=false", Some("run docker network connect net1 app")),
         (&["back"], "note=1", None),
         (&["back", "net1"], "traefik.x=1", None),
         (&["host"], "traefik.x=1", None),
@@ -245,6 +270,7 @@ fn a_name_with_a_node_selects_the_container_of_that_host() {
     let found = host.get(r#"/containers/json?all=1&filters={"name":["agent@node2"]}"#).unwrap();
     assert_eq!(found[0]["Names"], json!(["/agent", "/agent@node2"]));
     assert_eq!(found[1], Value::Null);
+    assert_eq!(host.get("/containers/json").unwrap()[1]["Names"], json!(["/proxy"]));
     assert_eq!(host.names(r#"/containers/json?filters={"name":["node"]}"#), [""; 0]);
 }
 
@@ -257,6 +283,7 @@ fn images_have_only_the_names_that_visible_containers_use() {
         listed.image = image.into();
         listed.image_id = format!("sha256:{id}");
     }
+    host.local("other", &["net1"]).listed.image = "redis".into();
     host.local("hidden", &["back"]).listed.image = "secret".into();
 
     let image = host.get("/v1.44/images/ab1/json").unwrap();

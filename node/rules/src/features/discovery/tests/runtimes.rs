@@ -1,6 +1,7 @@
 //! The containers of podman and CNI, beside Docker and without it.
 
 use pontoon_model::owner::Runtime;
+use pontoon_model::time::Timestamp;
 
 use super::super::local::LocalContainers;
 use super::super::runtimes::inventory;
@@ -183,4 +184,37 @@ fn a_cure_fits_the_engine_of_the_container() {
         let refusal = host.view_of(&container(2)).unwrap_err();
         assert!(refusal.status == 403 && !refusal.message.contains("docker"), "{refusal:?}");
     }
+}
+
+#[test]
+fn a_container_of_podman_has_its_image_and_the_time_and_the_network_of_its_first_endpoint() {
+    let mut host = Host::new();
+    let rows = host.in_runtime(Runtime::Podman, "web", &[PROXY, OTHER]);
+    host.row(rows[0]).created = Timestamp(9_000);
+    host.row(rows[1]).created = Timestamp(1_500);
+    host.merge_with(Some(ContainerRecord { image: "nginx".into(), ..record() }));
+
+    let web = host.get("/containers/web/json").unwrap();
+    assert_eq!([&web["Created"], &web["State"]["StartedAt"]], ["1970-01-01T00:00:01.5Z"; 2]);
+    assert_eq!(web["State"]["FinishedAt"], "0001-01-01T00:00:00Z");
+    assert_eq!(host.names(r#"/containers/json?filters={"ancestor":["nginx"]}"#), ["web"]);
+    assert_eq!(host.view_of(&Caller::Root).unwrap().find("web").unwrap().description.network_mode, "net2");
+}
+
+#[test]
+fn a_listing_does_not_bring_back_a_container_that_the_local_docker_has_removed() {
+    let mut host = Host::new();
+    host.only_listed("removed");
+    assert_eq!(host.names("/containers/json?all=1"), ["proxy"]);
+}
+
+#[test]
+fn the_listing_of_this_host_adds_nothing_to_a_described_container() {
+    let mut host = Host::new();
+    let of_host = Listing::of_host(PROXY, ME, vec![host.local("agent", &["host"]).listed.clone()]);
+    host.state.listings.insert((PROXY, of_host.endpoint), of_host);
+    host.inventory.networks.remove("id-net1");
+    host.merge();
+
+    assert_eq!(keys(&host.get("/containers/agent/json").unwrap()["NetworkSettings"]["Networks"]), ["host"]);
 }
