@@ -140,3 +140,51 @@ impl Fences {
         fence
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::compat::local_names::LocalNames;
+    use crate::fixtures::{ME, small_state};
+
+    const REUSED: EndpointId = EndpointId(12);
+
+    /// Returns whether an address has a fence after a history. Each step has the second, the container with the
+    /// address, and the node that is down. Node 2 has a container on the network, and node 3 has none.
+    fn is_fenced(history: &[(u64, Option<&str>, Option<u64>)]) -> bool {
+        let own = OwnFacts { local: &LocalNames::default(), rebound: &BTreeMap::new(), dead: &BTreeSet::new() };
+        let mut fences = Fences::default();
+
+        for &(second, container, down) in history {
+            let mut state = small_state();
+            let endpoint = state.endpoints.remove(&REUSED).unwrap();
+            state
+                .endpoints
+                .extend(container.map(|id| (REUSED, Endpoint { container_id: Some(id.into()), ..endpoint })));
+            if let Some(down) = down {
+                state.nodes.get_mut(&NodeId(down)).unwrap().state = NodeState::Down;
+            }
+            state.reindex();
+            fences.note(&state, ME, own, Duration::from_secs(second));
+        }
+        !fences.around(&small_state(), own, &[REUSED].into()).fenced.is_empty()
+    }
+
+    #[test]
+    fn a_reuse_needs_a_fence_only_if_a_node_with_a_neighbour_is_down() {
+        for (down, expected) in [(None, false), (Some(2), true), (Some(3), false)] {
+            assert_eq!(is_fenced(&[(0, Some("old"), None), (1, Some("new"), down)]), expected, "{down:?}");
+        }
+    }
+
+    #[test]
+    fn a_node_that_stays_up_for_10_seconds_knows_of_a_removal_or_a_reuse() {
+        for next in [None, Some("new")] {
+            for (second, expected) in [(9, true), (10, false)] {
+                let history =
+                    [(0, Some("old"), None), (0, next, None), (second, next, None), (second, Some("new"), Some(2))];
+                assert_eq!(is_fenced(&history), expected, "{history:?}");
+            }
+        }
+    }
+}

@@ -180,3 +180,140 @@ pub fn reports(
 ) -> (Vec<Workload>, BTreeSet<String>) {
     changes_among(state, me, running.iter())
 }
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use pontoon_model::container::{Health, HealthAndPorts};
+    use pontoon_model::level::FEATURE_LEVEL;
+    use pontoon_model::object::Labels;
+
+    use super::*;
+    use crate::containers::labels::values::ContainerLabels;
+    use crate::containers::seen::{Inspected, NetworkKind, SeenNetwork};
+    use crate::fixtures::{ME, endpoint, network, state};
+
+    const WEB: EndpointId = EndpointId(11);
+    const NETNS: &str = "/run/docker/netns/web";
+
+    /// Returns the endpoint of the container `web` before the report of the container.
+    fn pending() -> Endpoint {
+        Endpoint { engine_id: Some("run".into()), ..endpoint(WEB.0, &network(1, false, false), ME.0, 1, None) }
+    }
+
+    fn state_with(endpoints: Vec<Endpoint>) -> State {
+        state(vec![network(1, false, false)], endpoints)
+    }
+
+    /// Returns an engine that runs the container `web`.
+    fn observed() -> Observation {
+        let mut observed = Observation::default();
+        observed.seen.networks.push(SeenNetwork { id: "net".into(), ours: true, ..SeenNetwork::default() });
+        observed.seen.containers.push(SeenContainer {
+            id: "web-id".into(),
+            name: "web".into(),
+            attachments: vec![SeenAttachment {
+                network: "net".into(),
+                endpoint: "run".into(),
+                aliases: vec!["www".into()],
+                ..SeenAttachment::default()
+            }],
+            ports: vec!["8080:80".into()],
+            service: HealthAndPorts { health: Some(Health::Healthy), ..HealthAndPorts::default() },
+            ..SeenContainer::default()
+        });
+        observed.inspected.insert("run".into(), Inspected { netns: NETNS.into(), ..Inspected::default() });
+        observed
+    }
+
+    fn names() -> LocalNames {
+        LocalNames::new(&state_with(vec![pending()]), ME, &observed())
+    }
+
+    #[test]
+    fn the_names_are_partial_while_the_state_lacks_an_endpoint() {
+        assert!(LocalNames::new(&state_with(Vec::new()), ME, &observed()).is_partial());
+        assert!(!names().is_partial());
+    }
+
+    #[test]
+    fn a_namespace_is_known_with_the_endpoints_of_its_present_run() {
+        let names = names();
+        assert!(names.knows(NETNS, &[WEB].into()));
+        assert!(!names.knows(NETNS, &[WEB, EndpointId(12)].into()));
+        assert!(!names.knows("/run/netns/other", &BTreeSet::new()));
+
+        for (known, expected) in [
+            (pending(), Some((WEB, NETNS))),
+            (Endpoint { state: EndpointState::Stopped, ..pending() }, None),
+            (Endpoint { engine_id: Some("next".into()), ..pending() }, None),
+        ] {
+            assert_eq!(names.placed(&state_with(vec![known])).next(), expected);
+        }
+    }
+
+    #[test]
+    fn a_list_shows_a_running_container_as_the_engine_reports_it() {
+        let expected = Endpoint {
+            name: "web".into(),
+            container_id: Some("web-id".into()),
+            aliases: vec!["www".into()],
+            state: EndpointState::Active,
+            ports: vec!["8080:80".into()],
+            service: HealthAndPorts { health: Some(Health::Healthy), ..HealthAndPorts::default() },
+            ..pending()
+        };
+        assert_eq!(names().shown_in(&state_with(vec![pending()]), &BTreeSet::new()), state_with(vec![expected]));
+    }
+
+    #[test]
+    fn a_list_shows_the_stops_and_moves_of_this_engine_alone() {
+        let earlier_run =
+            |id: &str| Endpoint { engine_id: Some("old".into()), container_id: Some(id.into()), ..pending() };
+
+        for (known, has_stopped, expected) in [
+            (pending(), true, EndpointState::Stopped),
+            (earlier_run("web-id"), false, EndpointState::Spare),
+            (earlier_run("db-id"), false, EndpointState::Pending),
+            (earlier_run("db-id"), true, EndpointState::Stopped),
+            (Endpoint { state: EndpointState::Spare, ..pending() }, true, EndpointState::Spare),
+            (Endpoint { node: NodeId(2), ..pending() }, true, EndpointState::Pending),
+            (Endpoint { engine_id: None, ..pending() }, true, EndpointState::Pending),
+        ] {
+            let stopped = BTreeSet::from_iter(has_stopped.then_some(WEB));
+            let shown = names().shown_in(&state_with(vec![known.clone()]), &stopped);
+            assert_eq!(shown.endpoints[&WEB].state, expected, "{known:?} {has_stopped}");
+        }
+    }
+
+    #[test]
+    fn only_an_idle_container_leaves_the_running_ones_the_same() {
+        let is_same_after = |change: fn(&mut Observation)| {
+            let mut now = observed();
+            change(&mut now);
+            now.has_same_running(&observed())
+        };
+
+        assert!(is_same_after(|now| now.seen.containers.push(SeenContainer { idle: true, ..Default::default() })));
+        assert!(!is_same_after(|now| now.seen.containers.clear()));
+        assert!(!is_same_after(|now| now.inspected.clear()));
+        assert!(!is_same_after(|now| now.seen.networks.clear()));
+        assert!(!is_same_after(|now| now.kinds = [("net".into(), NetworkKind::default())].into()));
+        assert!(!is_same_after(|now| now.internal_has_gateway = true));
+    }
+
+    #[test]
+    fn the_labels_of_a_running_container_become_its_workload() {
+        let labels = Labels::from([("pontoon.service".into(), "shop".into())]);
+        let mut observed = observed();
+        observed.inspected.get_mut("run").unwrap().labels =
+            Arc::new(ContainerLabels::new(labels.clone(), |_, _| false));
+        let mut state = state_with(vec![Endpoint { container_id: Some("web-id".into()), ..pending() }]);
+        state.cluster.as_mut().unwrap().feature_level = FEATURE_LEVEL;
+
+        let container_id = Some("web-id".into());
+        let expected = Workload { network: pending().network, endpoint: WEB, container_id, labels, stopping: false };
+        assert_eq!(reports(&state, ME, &running_containers(&observed)), (vec![expected], BTreeSet::new()));
+    }
+}

@@ -93,7 +93,7 @@ mod tests {
     use std::sync::Arc;
 
     use pontoon_model::id::EndpointId;
-    use pontoon_model::object::Labels;
+    use pontoon_model::object::{Family, Labels};
 
     use super::*;
     use crate::containers::compose;
@@ -151,5 +151,49 @@ mod tests {
 
         let selector = policy.with_all_labels(&details).identity(&job).selector();
         assert_eq!(selector, "label=com.docker.compose.service=migrate");
+    }
+
+    /// Returns a running container with IPv4 on the network `a`, and with both families on the network `b`.
+    fn on_two_networks(internal: bool) -> Observation {
+        let mut observed = Observation::default();
+        let mut container = SeenContainer { id: "id".to_owned(), ..SeenContainer::default() };
+
+        for (id, families) in [("a", vec![Family::V4]), ("b", vec![Family::V4, Family::V6])] {
+            let [endpoint, network, name] = [id; 3].map(str::to_owned);
+            container.attachments.push(SeenAttachment { network, name, endpoint, ..SeenAttachment::default() });
+            observed.inspected.insert(id.to_owned(), Inspected { families, ..Inspected::default() });
+            observed.kinds.insert(id.to_owned(), NetworkKind { internal, of_swarm: false });
+        }
+        observed.seen.containers.push(container);
+        observed
+    }
+
+    #[test]
+    fn the_network_with_more_gateways_comes_first() {
+        for (internal, internal_has_gateway, first) in [(false, false, "b"), (true, true, "b"), (true, false, "a")] {
+            let observed = Observation { internal_has_gateway, ..on_two_networks(internal) };
+            let details = container_details(&observed, &observed.seen.containers[0]);
+            assert_eq!(details.endpoints[0].network, first, "{internal} {internal_has_gateway}");
+        }
+    }
+
+    #[test]
+    fn the_details_follow_the_container_its_inspection_and_the_kinds_of_its_networks() {
+        let before = on_two_networks(false);
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &before));
+        let changed = |now: &Observation| detail_changes(&details, &before, now).remove("id").flatten().unwrap();
+
+        let mut ended = before.clone();
+        ended.seen.containers[0].idle = true;
+        assert!(!changed(&ended).is_running);
+
+        let mut stopping = before.clone();
+        for inspected in stopping.inspected.values_mut() {
+            inspected.stopping = true;
+        }
+        assert!(changed(&stopping).endpoints[0].container.stopping);
+
+        assert_eq!(changed(&on_two_networks(true)).endpoints[0].network, "a");
     }
 }

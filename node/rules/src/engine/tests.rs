@@ -9,6 +9,7 @@ mod reports;
 mod requests;
 mod sim;
 mod twins;
+mod unconnected;
 mod waiting;
 
 use std::net::IpAddr;
@@ -327,7 +328,10 @@ fn an_orphan_is_removed_unless_a_container_is_on_it() {
             let plan = world.planned(others.clone(), vec![container("c1", &[on])]);
             assert_eq!(plan.steps, [], "{on:?}");
             let [problem] = plan.problems.as_slice() else { panic!("{:?}", plan.problems) };
-            assert!(["gone", "c1", "remove"].iter().all(|words| problem.contains(words)), "{problem}");
+            assert!(
+                ["gone in the engine does not belong", "c1", "remove"].iter().all(|words| problem.contains(words)),
+                "{problem}"
+            );
         }
     }
     // The orphan is removed before the network of the same name is created.

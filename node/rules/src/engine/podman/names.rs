@@ -106,4 +106,9 @@ mod tests {
             assert_eq!(servers.in_place_of(ip(called)), is_replaced.then(|| ip(host)), "{called} {servers:?}");
         }
     }
+
+    #[test]
+    fn only_loopback_and_podmans_public_servers_may_be_fallbacks() {
+        assert_eq!(["::1", "8.8.4.4", "192.0.2.1"].map(ip).map(may_be_fallback), [true, true, false]);
+    }
 }

@@ -3,21 +3,26 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use pontoon_model::block::Block;
 use pontoon_model::command::CreateNetwork;
 use pontoon_model::container::Health;
-use pontoon_model::object::{Endpoint, EndpointState, Labels, Network};
+use pontoon_model::id::{NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, EndpointState, EngineSpec, Labels, Network};
+use pontoon_model::owner::Runtime;
+use pontoon_model::port::Protocol;
 use pontoon_model::time::Timestamp;
+use pontoon_proto::v1::ForwardedPorts;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::answers::{PodmanContainer, PodmanEntry};
+use super::answers::{PodmanContainer, PodmanEntry, PodmanEvent};
 use super::containers::{PodmanInspection, label_warnings, surplus, without_answer, without_container};
-use super::files::{FilePlan, NetworkFiles, plan_files};
+use super::files::{FilePlan, NetworkFiles, composed_networks, plan_files, uncompared_warning};
 use super::networks::{PodmanNetwork, option_warnings};
 use super::schedule::InspectionSchedule;
 use crate::containers::labels::keys::is_fulfilled;
 use crate::containers::runtime::ContainerRecord;
-use crate::containers::table::Event;
+use crate::containers::table::{Context, Event, Table};
 use crate::fixtures::{ME, endpoint, network, small_state, state};
 
 fn parse<T: DeserializeOwned>(value: Value) -> T {
@@ -89,6 +94,10 @@ fn a_container_that_podman_does_not_describe_keeps_its_network_and_serves() {
     assert_eq!(summary(without_container(&running())), "run1 web None 0");
     assert_eq!(summary(without_container(&stopped())), "removed");
     assert_eq!(summary(without_answer(&stopped())), "None");
+
+    let mut healthy = running();
+    healthy.service.health = Some(Health::Healthy);
+    assert_eq!(summary(without_answer(&healthy)), "None");
 }
 
 #[test]
@@ -161,6 +170,7 @@ fn a_label_without_effect_has_its_cure() {
     let warnings = label_warnings(&list, &ours());
     let ends = warnings.iter().filter_map(|text| text.split(' ').next_back());
     assert_eq!(Vec::from_iter(ends), ["pod", "pontoon", "pontoon.service=VALUE"]);
+    assert!(warnings[0].contains("of container member "), "{warnings:?}");
 }
 
 /// Runs all due inspections, and returns their containers.
@@ -228,6 +238,8 @@ fn no_setting_of_a_new_network_is_dropped() {
     let range = |start, end| json!({ "subnets": [{ "subnet": "10.0.0.0/24", "lease_range": { "start_ip": start, "end_ip": end } }] });
 
     assert_eq!(command(range("10.0.0.129", "10.0.0.255")).unwrap().subnets[0].ip_range, "10.0.0.128/25".parse().ok());
+    command(json!({ "routes": [], "network_dns_servers": null, "network_interface": "" })).unwrap();
+    command(json!({ "ipam_options": { "driver": "host-local" } })).unwrap();
     for (fields, reason) in [
         (range("10.0.0.130", "10.0.0.255"), "no prefix"),
         (json!({ "routes": [{}] }), "--route"),
@@ -262,7 +274,8 @@ fn an_existing_network_is_joined_only_with_the_wanted_protection() {
     let join = |labels: Value, encrypted| {
         let given: PodmanNetwork = parse(json!({ "labels": labels }));
         let wanted = given.command(CreateNetwork { encrypted, ..CreateNetwork::default() }, "h1").unwrap();
-        given.check_fits(&small_state(), &Network { multicast: true, engine: Some(ME), ..app() }, wanted)
+        let discover = vec!["a.".to_owned()];
+        given.check_fits(&small_state(), &Network { multicast: true, discover, engine: Some(ME), ..app() }, wanted)
     };
 
     join(json!({ "com.docker.compose.version": "2" }), None).unwrap();
@@ -280,4 +293,175 @@ fn the_label_of_an_option_is_fulfilled_only_by_the_setting() {
     for key in plain.labels.keys() {
         assert!(is_fulfilled(&whole, key) && !is_fulfilled(&plain, key), "{key}");
     }
+}
+
+#[test]
+fn an_event_separates_the_labels_from_podmans_attributes() {
+    let attributes = json!({ "image": "nginx", "name": "web", "podId": "", "containerExitCode": "0", "team": "a" });
+
+    for (action, is_start_or_end) in [("start", true), ("died", true), ("pause", false)] {
+        let event: PodmanEvent = parse(json!({ "Action": action, "Actor": { "ID": "c1", "Attributes": attributes } }));
+        assert_eq!((event.container(), event.image(), event.is_start_or_end()), ("c1", "nginx", is_start_or_end));
+        assert_eq!(json!(event.labels()), json!({ "team": "a" }));
+    }
+}
+
+#[test]
+fn an_inspection_has_the_namespace_the_interfaces_and_the_ports() {
+    let container: PodmanContainer = parse(json!({ "NetworkSettings": {
+        "SandboxKey": "/run/netns/a",
+        "Networks": { "app": { "IPAddress": "10.0.1.2" } },
+        "Ports": { "53/udp": [{ "HostIp": "192.0.2.1", "HostPort": "5353" }], "80/tcp": null, "9/sctp": null },
+    } }));
+    let dns = ForwardedPorts { address: "192.0.2.1".into(), port: 5353, target: 53, count: 1, protocol: "udp".into() };
+
+    assert_eq!(container.netns(), "/run/netns/a");
+    assert_eq!(container.interface("app").unwrap().ipv4, "10.0.1.2");
+    assert_eq!(Vec::from_iter(container.ports()), [(Protocol::Udp, 53), (Protocol::Tcp, 80)]);
+    assert_eq!(container.forwarded(), [dns]);
+}
+
+#[test]
+fn only_a_writable_and_lasting_mount_has_data() {
+    for (kind, is_writable, expected) in [("volume", true, true), ("volume", false, false), ("tmpfs", true, false)] {
+        let found = inspected(json!({ "Mounts": [{ "Type": kind, "RW": is_writable }] }));
+        assert_eq!(found.container.has_data(), expected, "{kind} {is_writable}");
+    }
+}
+
+#[test]
+fn each_inspection_records_a_stop_and_the_resolvers_file() {
+    for is_inspected in [false, true] {
+        for (status, is_stopping) in [("running", false), ("stopping", true)] {
+            let found = inspected(json!({ "State": { "Status": status }, "ResolvConfPath": "/run/resolv.conf" }));
+            let record = found.record(&ContainerRecord { is_inspected, ..ContainerRecord::default() }, None);
+            assert_eq!((record.is_stopping, record.resolv_conf.as_str()), (is_stopping, "/run/resolv.conf"));
+        }
+    }
+}
+
+#[test]
+fn the_engines_with_a_block_share_a_quarter_of_the_addresses_for_stopped_containers() {
+    let mut view = state(vec![app()], Vec::new());
+    for (network, node, without_engine) in [(1, 1, false), (1, 2, false), (1, 3, true), (2, 1, false)] {
+        let block = Block {
+            network: NetworkId(network),
+            node: NodeId(node),
+            reports: 0,
+            addresses: BTreeSet::new(),
+            recalled: BTreeSet::new(),
+            removed: None,
+            takeovers: Vec::new(),
+            without_engine,
+        };
+        view.blocks.insert((block.network, block.node), block);
+    }
+
+    assert_eq!(surplus(&view, &vec![stopped(); 33]).len(), 1, "each of two engines keeps 32 of 256");
+}
+
+#[test]
+fn a_label_warns_if_its_value_is_unusable_or_empty_by_mistake() {
+    for (key, value, count) in [("pontoon.service", "", 0), ("pontoon.single", "", 1), ("pontoon.movable", "web", 1)] {
+        let entry = parse(json!({ "Id": "c1", "State": "running", "Networks": ["app"], "Labels": { key: value } }));
+        let warnings = label_warnings(&[entry], &ours());
+
+        let start = format!("label {key:?} of container c1 has no effect");
+        assert!(warnings.len() == count && warnings.iter().all(|text| text.starts_with(&start)), "{key} {warnings:?}");
+    }
+}
+
+#[test]
+fn the_end_of_a_container_causes_an_inspection_only_in_a_pod() {
+    let mut schedule = InspectionSchedule::default();
+    schedule.note_rows(&[running()]);
+    schedule.note_pod("p1", "c1");
+    drain(&mut schedule);
+
+    for (id, pod, expected) in [("c1", "", ""), ("member", "p1", "c1")] {
+        let actor = json!({ "ID": id, "Attributes": { "podId": pod } });
+        schedule.note_event(&parse(json!({ "Action": "died", "Actor": actor })));
+        assert_eq!(drain(&mut schedule), expected);
+    }
+}
+
+#[test]
+fn the_running_containers_of_a_list_are_inspected_16_at_a_time() {
+    let entry = |id: u8, state| parse(json!({ "Id": id.to_string(), "State": state, "Networks": ["app"] }));
+    let mut schedule = InspectionSchedule::default();
+    schedule.note_list((1..=17).map(|id| entry(id, "running")).chain([entry(18, "exited")]).collect(), &ours());
+
+    assert_eq!(["17", "18", "19"].map(|id| schedule.was_running(id)), [true, false, false]);
+    for count in [16, 1, 0] {
+        assert_eq!(drain(&mut schedule).split_whitespace().count(), count);
+    }
+}
+
+#[test]
+fn a_file_has_the_clusters_settings_in_podmans_format() {
+    let written = Some(EngineSpec { options: parse(json!({ "mtu": "1400" })), ..EngineSpec::default() });
+    let mut dual = Network { labels: parse(json!({ "team": "a" })), written, ..network(1, true, true) };
+    dual.subnets[1].gateway = "fd00:1::1".parse().unwrap();
+    let file = PodmanNetwork::of(&dual);
+
+    let expected = json!({
+        "name": "net1",
+        "id": "",
+        "driver": "pontoon",
+        "created": "1970-01-01T00:00:00Z",
+        "subnets": [
+            { "subnet": "10.0.1.0/24", "gateway": "10.0.1.1" },
+            { "subnet": "fd00:1::/64", "gateway": "fd00:1::1" },
+        ],
+        "ipv6_enabled": true,
+        "internal": true,
+        "dns_enabled": false,
+        "labels": { "team": "a" },
+        "options": { "mtu": "1400" },
+        "ipam_options": { "driver": "pontoon" },
+    });
+    assert_eq!(json!(file), expected);
+    assert!(file.is_ours() && !parse::<PodmanNetwork>(json!({ "driver": "bridge" })).is_ours());
+
+    let with_dns: PodmanNetwork = parse(json!({ "dns_enabled": true }));
+    assert_eq!(json!(with_dns.completed(&dual))["dns_enabled"], false);
+}
+
+#[test]
+fn a_new_network_has_the_families_of_its_subnets_or_both_with_the_flag_ipv6() {
+    let [v4, v6] = ["10.0.0.0/24", "fd00::/64"].map(|subnet| json!({ "subnet": subnet }));
+
+    for (subnets, flag, has_ipv4, has_ipv6) in [
+        (json!([]), false, true, false),
+        (json!([]), true, true, true),
+        (json!([v6]), false, false, true),
+        (json!([v6]), true, true, true),
+        (json!([v4, v6]), false, true, true),
+    ] {
+        let fields = json!({ "name": "app", "internal": true, "subnets": subnets, "ipv6_enabled": flag });
+        let wanted = parse::<PodmanNetwork>(fields).command(CreateNetwork::default(), "h1").unwrap();
+
+        assert_eq!((wanted.name.as_str(), wanted.internal), ("app", true));
+        assert_eq!((!wanted.no_ipv4, wanted.ipv6), (has_ipv4, has_ipv6), "{subnets} {flag}");
+    }
+}
+
+#[test]
+fn a_container_of_podman_compose_causes_a_warning_about_the_network_of_its_own_project() {
+    let mut composed = Network { labels: parse(json!({ "com.docker.compose.project": "shop" })), ..app() };
+    let view = state(vec![composed.clone()], vec![Endpoint { runtime: Some(Runtime::Podman), ..running() }]);
+    let context = Context { replica: &view, me: ME, now: Timestamp(0), random: 0, has_absent_hosts: false };
+    let table = Table::from_replica(context, |_| false);
+
+    for (project, expected) in [("shop", ours()), ("blog", BTreeSet::new())] {
+        let record: ContainerRecord = parse(json!({ "labels": { "io.podman.compose.project": project } }));
+        assert_eq!(composed_networks(&view, &table, &[("c1".to_owned(), record.into())].into()), expected);
+    }
+
+    let warning = uncompared_warning(&composed);
+    assert!(warning.contains("network app, which is plain, with policy off and egress off"), "{warning}");
+    assert!(warning.ends_with("down; podman network rm app; podman-compose up -d"), "{warning}");
+
+    composed.labels.insert("io.podman.compose.project".to_owned(), "shop".to_owned());
+    assert!(uncompared_warning(&composed).ends_with("run podman-compose down; podman-compose up -d"));
 }

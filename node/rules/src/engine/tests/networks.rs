@@ -1,5 +1,8 @@
 //! Tests of the rows of an engine's networks. The daemon restarts after each event.
 
+mod local;
+mod returns;
+
 use ipnet::IpNet;
 use pontoon_model::object::WrittenSubnet;
 
@@ -56,10 +59,15 @@ impl Host {
         self.plan(Vec::new(), Vec::new(), true).delay.map(|delay| delay.as_secs_f64().round() as u64)
     }
 
+    /// Returns the view's `app`, for a change without a command.
+    fn app_mut(&mut self) -> &mut Network {
+        self.world.state.networks.get_mut(&self.app.id).unwrap()
+    }
+
     /// Gives `app` the labels of a recent Compose, long after its creation.
     fn use_compose(&mut self) {
         let labels = [compose::PROJECT, "com.docker.compose.config-hash"].map(|key| (key.to_owned(), "x".to_owned()));
-        self.world.state.networks.get_mut(&self.app.id).unwrap().labels = labels.into();
+        self.app_mut().labels = labels.into();
         self.world.now += Duration::from_secs(3600);
     }
 }
@@ -98,6 +106,7 @@ fn created(id: &str, number: u8, has_handles: bool) -> NetworkEvent {
 fn a_false_pool_means_the_network_of_its_copy_also_when_another_network_has_the_subnet() {
     let mut host = Host::with_false_pool();
     assert_eq!(host.meaning(1), PoolMeaning::Network(host.app.id));
+    assert_eq!(host.rows.with_false_pool(host.context(), pool(1)), Some(&host.app));
 
     let other = host.world.network("other");
     assert_eq!(other.subnets[0].cidr, pool(1));
@@ -217,6 +226,8 @@ fn a_refused_network_gives_no_address_and_its_removal_keeps_the_name_free() {
 
     let refusal = NetworkRefusal::new("app", host.app.id, "differs", "undo".to_owned());
     host.record(NetworkEvent::Refused(COPY.to_owned(), refusal.clone()));
+    assert_eq!(Vec::from_iter(host.rows.refusals(&host.world.state)), [&refusal]);
+    assert!(!host.rows.awaits_report(&host.world.state, COPY));
     assert_eq!(host.meaning(1), PoolMeaning::Refused(refusal));
     assert_eq!(steps(&host), []);
 
@@ -264,4 +275,104 @@ fn only_the_own_copy_needs_no_comparison_of_its_settings() {
     rows.step(host.context(), NetworkEvent::CopyAnswered(Some("own".to_owned())));
     assert!(rows.new_network("own").is_none() && rows.new_network("user").is_some());
     assert!(rows.requested_copy_with(pool(0)).is_none());
+}
+
+#[test]
+fn a_failed_creation_ends_only_its_own_new_row() {
+    let mut host = Host::with_false_pool();
+    host.record(created("failed", 2, false));
+    host.record(created("other", 3, false));
+
+    host.record(NetworkEvent::Failed("failed".to_owned()));
+    host.record(NetworkEvent::Failed(COPY.to_owned()));
+    assert_eq!([1, 2, 3].map(|number| host.rows.has_pool(pool(number))), [true, false, true]);
+}
+
+#[test]
+fn the_release_of_a_pool_without_a_network_ends_its_claim() {
+    let mut host = Host::new();
+    host.record(NetworkEvent::Offered(pool(1), PoolSource::Chosen));
+
+    assert_eq!(host.record(NetworkEvent::Released(pool(1))), NetworkAnswer::Unclaimed);
+    assert_eq!(host.rows, NetworkTable::default());
+}
+
+#[test]
+fn an_id_of_more_than_128_bytes_gets_no_row() {
+    for (length, count) in [(128, 1), (129, 0)] {
+        let id = "a".repeat(length);
+        for event in [created(&id, 1, false), NetworkEvent::Removing(id)] {
+            let mut host = Host::new();
+            host.record(event);
+            assert_eq!(host.rows.changes_since(&NetworkTable::default()).count(), count, "{length}");
+        }
+    }
+}
+
+#[test]
+fn a_repeated_removal_keeps_the_answer_and_the_cause() {
+    let mut host = Host::with_false_pool();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    assert!(!host.rows.has_removed_copy(host.context(), host.app.id));
+
+    host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, Removal::Pruned));
+    host.record(NetworkEvent::RemovalAnswered(COPY.to_owned()));
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    assert!(host.rows.has_removed_copy(host.context(), host.app.id));
+    assert_eq!(host.rows.removal_of(host.app.id), Some(Removal::Pruned));
+    assert_eq!(Vec::from_iter(host.rows.vacated_ids()), [COPY]);
+}
+
+#[test]
+fn a_removed_copy_is_lost_only_after_the_report_that_its_containers_are_gone() {
+    let mut host = Host::with_false_pool();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    let due = |host: &Host| host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due;
+
+    let empty = EngineNetwork { network: host.app.id, node: host.world.me, id: COPY.to_owned(), containers: vec![] };
+    assert_eq!(due(&host), EnginePlan { steps: vec![EngineStep::Report(empty.clone())], ..EnginePlan::default() });
+
+    host.world.ok(Command::ReportEngineNetwork(empty));
+    assert_eq!(due(&host), EnginePlan { orphans: [Orphan::Lost(host.app.id)].into(), ..EnginePlan::default() });
+}
+
+#[test]
+fn only_a_missing_network_of_an_older_compose_has_a_warning() {
+    let mut host = Host::with_false_pool();
+    host.use_compose();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, Removal::Named));
+    host.world.ok(gone(host.app.id, host.world.me));
+    assert_eq!(host.rows.vacancy_warnings(host.context()), [""; 0]);
+
+    host.app_mut().labels.remove("com.docker.compose.config-hash");
+    let warnings = host.rows.vacancy_warnings(host.context());
+    assert!(matches!(&warnings[..], [text] if text.starts_with("network app is missing in Docker")), "{warnings:?}");
+}
+
+#[test]
+fn the_pool_of_a_new_network_means_the_network_with_that_subnet_unless_the_host_has_chosen_it() {
+    for (number, is_local, means_app) in [(0, false, true), (0, true, false), (9, false, false)] {
+        let mut host = Host::new();
+        host.record(created(COPY, number, is_local));
+
+        let expected = if means_app { PoolMeaning::Network(host.app.id) } else { PoolMeaning::Unnamed };
+        assert_eq!(host.meaning(number), expected, "{number} {is_local}");
+    }
+}
+
+#[test]
+fn a_new_network_is_meant_for_its_original_or_without_the_log_for_its_namesake() {
+    let host = Host::new();
+    let app = Some(host.app.id);
+    let new = |is_local| NewNetwork::requested((&CreateNetwork::default()).into(), is_local);
+
+    for (new, name, expected) in [
+        (new(false).with_original(app), "app", None),
+        (new(false).with_original(app).as_copy(), "app", app),
+        (new(true), "app", app),
+        (new(true), "other", None),
+    ] {
+        assert_eq!(new.meant_for(&host.world.state, name), expected, "{new:?} {name}");
+    }
 }

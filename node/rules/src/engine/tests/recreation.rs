@@ -1,7 +1,10 @@
 //! Tests of networks that a user removes from one engine, and creates again.
 
+use pontoon_model::command::WantedMtu;
 use pontoon_model::discovery::parse_prefixes;
+use pontoon_model::encryption::Encryption;
 use pontoon_model::level::DISCOVERY;
+use pontoon_model::object::WrittenSubnet;
 
 use super::*;
 
@@ -142,6 +145,13 @@ fn only_a_network_of_compose_leaves_its_name_free() {
     network.labels.extend(label("com.docker.compose.project", "shop"));
     assert_eq!(seconds(&network), [900, 13]);
 
+    // A container of the engine needs the network soon.
+    let mut seen = SeenEngine { containers: vec![container("web", &[("old", "")])], ..SeenEngine::default() };
+    for (name, expected) in [("app", 13), ("other", 900)] {
+        seen.containers[0].attachments[0].name = name.into();
+        assert_eq!(absence(&network, Removal::Named, &seen).as_secs(), expected);
+    }
+
     network.labels.extend(label("com.docker.compose.config-hash", "1f"));
     assert_eq!(seconds(&network), [13, 13]);
 }
@@ -157,4 +167,65 @@ fn a_prune_keeps_the_network_of_another_host_for_a_day() {
     assert!(survives(world.me, 24));
     assert!(!survives(world.me, 25));
     assert!(!survives(world.other, 0));
+}
+
+#[test]
+fn a_creation_without_the_option_encrypted_warns_unless_the_cluster_encrypts_by_default() {
+    let mut world = World::new();
+    let existing = Network { encrypted: true, ..world.network("app") };
+
+    for (encryption, count) in [(Encryption::Off, 1), (Encryption::Wanted, 0)] {
+        world.state.cluster.as_mut().unwrap().encryption = encryption;
+        let kept = amend(&world, &existing, &CreateNetwork::default(), &Labels::new()).unwrap();
+        assert_eq!((kept.change, kept.warnings.len()), (None, count), "{encryption:?}");
+    }
+}
+
+#[test]
+fn a_creation_changes_only_an_mtu_that_differs() {
+    let mut world = World::new();
+    let existing = world.network("app");
+    let request = |mtu| CreateNetwork { mtu: Some(mtu), ..CreateNetwork::default() };
+    let change = |mtu| amend(&world, &existing, &request(mtu), &Labels::new()).unwrap().change;
+
+    assert_eq!(change(existing.mtu), None);
+    assert_eq!(change(1300).unwrap().mtu, Some(WantedMtu::Fixed(1300)));
+}
+
+#[test]
+fn a_creation_may_omit_a_range_and_a_reserved_address_but_cannot_change_them() {
+    let layout = |range: &str, aux_addresses| {
+        let subnet = "10.0.0.0/24".to_owned();
+        let subnets = vec![WrittenSubnet { subnet, ip_range: range.to_owned(), gateway: String::new(), aux_addresses }];
+        EngineSpec { subnets, ..EngineSpec::default() }
+    };
+    let first = layout("10.0.0.128/25", label("db", "10.0.0.7"));
+    let mut world = World::new();
+    let existing = Network { written: Some(first.clone()), ..world.network("app") };
+    let create = |written: &EngineSpec| {
+        Creation { request: &CreateNetwork::default(), labels: &Labels::new(), written }.amend(&world.state, &existing)
+    };
+
+    for written in [first, layout("", Labels::new())] {
+        assert_eq!(create(&written), Ok(Amendment::default()));
+    }
+    for written in [layout("10.0.0.0/25", Labels::new()), layout("", label("db", "10.0.0.8"))] {
+        let refusal = create(&written).unwrap_err();
+        assert!(refusal.message.ends_with("cannot change: ip-range or aux-address"), "{refusal}");
+    }
+}
+
+#[test]
+fn an_engine_has_containers_on_a_network_by_its_report_or_by_an_endpoint() {
+    let mut world = World::new();
+    let app = world.network("app");
+    let has = |world: &World| [world.me, world.other].map(|node| has_containers_of(&world.state, node, app.id));
+
+    world.reported(world.me, &app, "a", &[]);
+    world.attached(&app, "attached");
+    world.runs(world.other, &app, "remote");
+    assert_eq!(has(&world), [false, true]);
+
+    world.reported(world.me, &app, "a", &["unstarted"]);
+    assert_eq!(has(&world), [true, true]);
 }

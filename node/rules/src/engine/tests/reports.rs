@@ -70,3 +70,17 @@ fn a_stopped_container_keeps_its_address_if_the_engine_has_recreated_the_network
         assert_eq!(steps.iter().any(|step| matches!(step, EngineStep::Forget { .. })), forgotten, "{steps:?}");
     }
 }
+
+#[test]
+fn two_containers_of_docker_swap_their_names_without_a_conflict() {
+    let mut world = World::new();
+    let web = world.network("web");
+    let containers = [("a", "b"), ("b", "a")].map(|(old, new)| {
+        world.runs(world.me, &web, old);
+        SeenContainer { name: new.to_owned(), ..container(old, &[("w", &format!("{old}-ep"))]) }
+    });
+
+    let plan = world.planned(vec![of_cluster("w", &web)], containers.into());
+    let placements = ["b", "a"].map(|name| format!("report the placement of container {name} to the cluster"));
+    assert_eq!(texts(&plan)[1..], placements);
+}

@@ -3,9 +3,11 @@
 use std::collections::BTreeSet;
 
 use pontoon_model::command::CreateNetwork;
+use pontoon_model::fixtures::world::{ip, with_subnets};
 use pontoon_model::object::LeaseState;
 
 use super::*;
+use crate::containers::table::Request;
 
 #[test]
 fn the_request_for_an_address_names_the_container_in_four_ways() {
@@ -144,4 +146,43 @@ fn only_the_address_of_a_stopped_container_on_another_node_may_be_released_soon(
     world.stops(&db);
     assert!(is_idle(&world.state, network.id));
     assert!(is_kept(&world, world.me) && !is_kept(&world, world.other));
+}
+
+#[test]
+fn a_stopped_container_keeps_its_address_for_a_request_with_its_name_or_its_address() {
+    let mut world = World::new();
+    let web = world.network("web");
+    let [running, stopped, ended] = ["running", "stopped", "ended"].map(|name| world.runs(world.me, &web, name));
+    world.stops(&stopped);
+    let kept = Some(stopped.addresses[0]);
+
+    for (address, name, expected) in [
+        (kept, Some("ended"), kept),
+        (None, Some("stopped"), kept),
+        (None, Some("0123456789ab_stopped"), kept),
+        (None, Some("ended"), Some(ended.addresses[0])),
+        (Some(running.addresses[0]), None, None),
+        (None, None, None),
+    ] {
+        let request = Request { family: Family::V4, address, name: name.map(str::to_owned), is_last_resort: false };
+        let found = kept_address(&world.state, world.me, web.id, &request, |own| own.id == ended.id);
+        assert_eq!(found, expected, "{request:?}");
+    }
+}
+
+#[test]
+fn a_request_waits_for_no_name_if_a_stopped_container_of_the_network_may_be_the_caller() {
+    let mut world = World::new();
+    let reservations = vec![("db".to_owned(), ip("10.9.0.7"))];
+    let wanted = CreateNetwork { reservations, ..with_subnets("web", &["10.9.0.0/24"]) };
+    let web = network(world.ok(Command::CreateNetwork(wanted)));
+    let other = world.network("other");
+    let on_web = world.runs(world.me, &web, "c1");
+    let on_other = world.runs(world.me, &other, "c2");
+
+    world.stops(&on_other);
+    assert!(name_decides(&world.state, world.me, web.id, None));
+
+    world.stops(&on_web);
+    assert!(!name_decides(&world.state, world.me, web.id, None));
 }

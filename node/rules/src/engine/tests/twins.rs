@@ -12,6 +12,11 @@ fn a_placeholder_stays_while_its_copy_has_containers() {
     world.ok(gone(placeholder.id, world.me));
     world.reported(world.me, &original, COPY, &["web"]);
     assert_eq!(stands_for(&world.state, &placeholder), Some(&original));
+    assert_eq!(placeholder_of(&world.state, world.me, COPY), Some(&placeholder));
+    assert_eq!(placeholder_of(&world.state, world.me, "another"), None);
+    assert_eq!(placeholder_of(&world.state, world.other, COPY), None);
+    assert_eq!(Vec::from_iter(named_networks(&world.state)), [&original]);
+
     let orphans = |world: &World, containers| world.planned(vec![own(COPY, "app")], containers).orphans;
     assert_eq!(orphans(&world, vec![container("web", &[(COPY, "")])]), [].into());
     assert_eq!(orphans(&world, Vec::new()), [Orphan::Lost(original.id)].into());
