@@ -1,8 +1,16 @@
 //! Policies, multicast and movable addresses. The scenarios compare the verdicts of the kernel with a model.
 
+mod drops;
+mod tables;
+mod views;
+
+use std::sync::LazyLock;
+
 use pontoon_model::command::Command;
+use pontoon_model::host_link::HostLink;
 use pontoon_model::id::{MovableId, NetworkId, RuleId};
 use pontoon_model::movable::MovableAddress;
+use pontoon_model::object::{Placement, Sandbox};
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
 use pontoon_model::selector::Selector;
 use pontoon_model::time::Timestamp;
@@ -17,10 +25,12 @@ use crate::containers::labels::allow;
 use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
 use crate::features::movable::declarations;
 use crate::features::policy::classes::{ClassPair, Numbers};
-use crate::features::policy::{DropLog, Policy, Refusal, RefusalKey, suggestions};
+use crate::features::policy::{DropLog, Identity, Policy, Refusal, RefusalKey, needs_rules, suggestions};
 use crate::features::preflight::check_port;
 
 const NET: NetworkId = NetworkId(1);
+/// Endpoint of this node's host link.
+const LINK: u64 = 8;
 
 /// Returns a network with the containers 1, 2, … on this node, and 240 on another node.
 fn policed(containers: u64, mode: &str) -> State {
@@ -59,10 +69,30 @@ fn add_movable(state: &mut State, address: &str) {
     state.movables.insert((NET, id), movable);
 }
 
+fn add_link(state: &mut State) {
+    let placement = Some(Placement { sandbox: Sandbox::host(), ifname: "link".into() });
+    let host = Endpoint { placement, ..endpoint(LINK, &state.networks[&NET], 1, 0, None) };
+    let link = HostLink {
+        network: NET,
+        node: ME,
+        endpoint: host.id,
+        number: 1,
+        exposure: None,
+        open: [].into(),
+        taken: [].into(),
+    };
+    state.host_links.insert((NET, ME), link);
+    state.endpoints.insert(host.id, host);
+    state.reindex();
+}
+
+fn policy_of(state: &State) -> Policy<'_> {
+    static NO_FACTS: LazyLock<ContainerFacts> = LazyLock::new(ContainerFacts::default);
+    Policy::of(state, &state.networks[&NET], &NO_FACTS, &BTreeSet::new())
+}
+
 fn has_grant(state: &State, from: u64, to: u64) -> bool {
-    let own = ContainerFacts::default();
-    let compiled =
-        Policy::of(state, &state.networks[&NET], &own, &BTreeSet::new()).compile(ME, &mut Numbers::default());
+    let compiled = policy_of(state).compile(ME, &mut Numbers::default());
     compiled.pairs.contains_key(&ClassPair {
         client: compiled.endpoints[&EndpointId(from)].client,
         server: compiled.endpoints[&EndpointId(to)].server,
@@ -231,8 +261,46 @@ fn a_suggestion_selects_all_containers_of_a_service_or_of_a_movable_address() {
 fn a_job_of_compose_is_suggested_by_its_service() {
     let labels =
         [("service", "web"), ("oneoff", "True")].map(|(key, is)| (format!("com.docker.compose.{key}"), is.into()));
-    let job = crate::features::policy::Identity::Container("shop-web-run-87bd".into(), Vec::new(), labels.into());
+    let job = Identity::Container("shop-web-run-87bd".into(), Vec::new(), labels.into());
     assert_eq!(job.selector(), "label=com.docker.compose.service=web");
+}
+
+#[test]
+fn a_suggestion_prefers_the_alias_that_all_backends_share() {
+    for (backends, expected) in [(&[1, 2][..], "name=web"), (&[1, 240], "name=shop-web-1 name=c240 name=nobody")] {
+        let mut state = policed(2, "audit");
+        for replica in state.endpoints.values_mut().filter(|endpoint| endpoint.node == ME) {
+            replica.name = format!("shop-web-{}", replica.id);
+            replica.aliases = vec!["web".into()];
+        }
+        add_service(&mut state, 1, backends);
+
+        let policy = policy_of(&state);
+        assert_eq!(policy.server_terms(&policy.identity(&state.endpoints[&EndpointId(1)])).join(" "), expected);
+    }
+}
+
+#[test]
+fn a_rule_of_the_host_covers_its_multicast_and_no_unknown_container() {
+    let mut state = policed(1, "enforce");
+    let unknown = state.endpoints[&EndpointId(1)].clone().rebound("other".into());
+    state.endpoints.insert(unknown.id, unknown);
+    add_link(&mut state);
+    allow(&mut state, "host", "c240", "icmp");
+    let policy = policy_of(&state);
+
+    for (client, expected) in [(LINK, Some(RuleId(1))), (1, None)] {
+        let from = policy.identity(&state.endpoints[&EndpointId(client)]);
+        assert_eq!(policy.rule_for(&from, &Identity::Group, Traffic::Icmp).map(|rule| rule.id), expected);
+    }
+}
+
+#[test]
+fn only_a_network_with_a_policy_or_with_multicast_needs_rules() {
+    for (mode, multicast, expected) in [("off", false, false), ("off", true, true), ("audit", false, true)] {
+        let network = Network { multicast, ..policed(0, mode).networks[&NET].clone() };
+        assert_eq!(needs_rules(&network), expected, "{mode} {multicast}");
+    }
 }
 
 proptest! {

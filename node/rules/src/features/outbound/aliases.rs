@@ -86,5 +86,6 @@ mod tests {
             aliases.add(&Alias::new("c.test", &number.to_string(), ttl, later));
         }
         assert_eq!(aliases.origins("cdn.test", later), ["b.test"]);
+        assert_eq!(aliases.saved().count(), 1024);
     }
 }

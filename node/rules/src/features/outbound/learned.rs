@@ -217,6 +217,7 @@ impl Learned {
 #[cfg(test)]
 mod tests {
     use pontoon_model::policy::{PolicyMode, Target};
+    use pontoon_model::state::State;
 
     use super::*;
     use crate::features::outbound::rights::Permit;
@@ -329,5 +330,74 @@ mod tests {
             restored.add(received);
         }
         assert_eq!(restored.names_of(address(1)), ["b.test", "a.test", "c.test"]);
+    }
+
+    #[test]
+    fn an_address_closes_when_the_host_gets_that_address() {
+        let mut learned = Learned::default();
+        allow(&mut learned, "a.test");
+        add(&mut learned, "a.test", 1);
+        assert_eq!(learned.opened_at(address(1)), [Traffic::Icmp].into());
+
+        let surroundings = Surroundings::new(&State::default(), [address(1)].into(), Vec::new());
+        learned.follow(&learned.rights.clone(), &Arc::new(surroundings));
+        assert_eq!(learned.opened_at(address(1)), BTreeSet::new());
+    }
+
+    #[test]
+    fn a_repeated_answer_is_news_with_a_later_expiry_or_in_another_minute() {
+        let answer = |at, ttl| Received::new("a.test", address(1), Duration::from_secs(ttl), Timestamp(at));
+
+        for (at, ttl, is_news) in [(179_999, 60, false), (179_999, 0, false), (179_999, 61, true), (180_000, 0, true)] {
+            let mut learned = Learned::default();
+            learned.add(answer(120_001, 60));
+            assert_eq!(learned.add(answer(at, ttl)).is_news, is_news, "{at} {ttl}");
+        }
+    }
+
+    #[test]
+    fn addresses_within_a_minute_count_as_one_answer() {
+        for (gap_ms, kept) in [(59_999, vec![address(1), address(2)]), (60_000, vec![address(2)])] {
+            let mut learned = Learned::default();
+            add(&mut learned, "a.test", 1);
+            learned.add(Received::new("a.test", address(2), TTL, Timestamp(gap_ms)));
+
+            for hours in [5, 50] {
+                learned.review(Timestamp(0) + GRACE * hours, |_| false);
+            }
+            assert_eq!(addresses(&learned), kept);
+        }
+    }
+
+    fn with_open_addresses(count: usize) -> Learned {
+        let mut learned = Learned::default();
+        allow(&mut learned, "a.test");
+        for number in 1..=count {
+            add(&mut learned, "a.test", number);
+        }
+        learned
+    }
+
+    #[test]
+    fn each_answer_needs_a_review_above_a_quarter_of_the_limit() {
+        let mut learned = with_open_addresses(1024);
+        assert!(!learned.needs_review(Timestamp(0)));
+
+        add(&mut learned, "a.test", 1025);
+        assert!(learned.needs_review(Timestamp(0)));
+
+        learned.review(Timestamp(0), |_| false);
+        assert!(!learned.needs_review(Timestamp(0)));
+    }
+
+    #[test]
+    fn the_limit_spares_the_newest_512_addresses_without_a_flow() {
+        let full = with_open_addresses(4096);
+
+        for [unused, displaced] in [[3585, 3585], [3586, 1]].map(|case| case.map(address)) {
+            let mut learned = full.clone();
+            learned.review(Timestamp(0), |address| address != unused);
+            assert_eq!(add(&mut learned, "a.test", 4097).displaced, Some(displaced));
+        }
     }
 }

@@ -1,11 +1,18 @@
 //! The log of egress refusals, and its suggestions.
 
-use pontoon_model::id::RuleId;
+use std::sync::Arc;
+
+use pontoon_model::id::{EndpointId, RuleId};
+use pontoon_model::object::EndpointState::{Active, Stopped};
 use pontoon_model::policy::PolicyRule;
 
 use super::*;
+use crate::containers::details::{ContainerDetails, EndpointDetails};
+use crate::containers::facts::RunningContainer;
+use crate::containers::labels::keys::ALLOW_OUT_LABEL;
+use crate::containers::labels::values::ContainerLabels;
 use crate::dataplane::ip_protocol::TCP;
-use crate::fixtures::{network, state};
+use crate::fixtures::{endpoint, network, state};
 
 const NET: NetworkId = NetworkId(1);
 const NOW: Timestamp = Timestamp(1000);
@@ -17,6 +24,11 @@ fn shop() -> State {
 fn client(name: &str) -> Client {
     let identity = Identity::Container(name.to_owned(), Vec::new(), BTreeMap::new());
     Client { name: name.to_owned(), identities: [(NET.0, identity)].into(), has_all_labels: false }
+}
+
+fn labelled(name: &str, rules: &str) -> Client {
+    let identity = Identity::Container(name.to_owned(), Vec::new(), [(ALLOW_OUT_LABEL.into(), rules.into())].into());
+    Client { identities: [(NET.0, identity)].into(), ..client(name) }
 }
 
 fn call(log: &mut EgressLog, address: &str, zone: Zone, names: &[&str]) {
@@ -92,8 +104,10 @@ fn floods_hide_no_other_container_and_are_reported() {
 #[test]
 fn too_many_containers_are_reported() {
     let mut log = EgressLog::default();
-    (0..=MAX_CLIENTS).for_each(|n| log.add_query(&client(&format!("job{n}")), "pay.example", false, NOW));
+    (0..MAX_CLIENTS).for_each(|n| log.add_query(&client(&format!("job{n}")), "pay.example", false, NOW));
+    assert_eq!(list(&mut log, &shop()).problems, [""; 0]);
 
+    log.add_query(&client("last"), "pay.example", false, NOW);
     let answer = list(&mut log, &shop());
     assert_eq!(answer.drops.len(), MAX_CLIENTS);
     assert_eq!(answer.problems, [TOO_MANY]);
@@ -124,4 +138,94 @@ fn the_data_ports_of_passive_ftp_become_a_range() {
     );
 
     assert_eq!(suggested(&mut log), ["198.51.100.1 21/tcp,32768-60999/tcp"]);
+}
+
+#[test]
+fn a_list_at_its_limits_is_complete() {
+    let mut log = EgressLog::default();
+    (0..128).for_each(|n| log.add_query(&client("api"), &format!("{n}.example"), false, NOW));
+
+    let answer = merge(vec![list(&mut log, &shop()); 32]);
+    assert_eq!((answer.drops.len(), answer.problems), (4096, Vec::new()));
+}
+
+#[test]
+fn refusals_without_a_suggestion_are_counted() {
+    let mut log = EgressLog::default();
+    call(&mut log, "198.51.100.1", Zone::Internet, &[]);
+    for (from, name, has_resolved) in [("api", "a.lan", false), ("api", "*.com", true), ("", "b.example", true)] {
+        log.add_query(&client(from), name, has_resolved, NOW);
+    }
+    assert_eq!((log.totals[&NET].packets, log.totals[&NET].queries), (2, 3));
+
+    let Suggestions { rules, left_out, unresolved } = suggest(NET, &list(&mut log, &shop()));
+    assert_eq!(Vec::from_iter(rules.iter().map(|rule| (rule.network, &*rule.out))), [(NET.0, "198.51.100.1")]);
+    assert_eq!((left_out, unresolved), (2, 1));
+}
+
+#[test]
+fn a_name_gets_the_ports_of_an_allowed_name_with_the_same_address() {
+    let api = labelled("api", "a.example:80,443");
+    let to = Destination { address: [198, 51, 100, 1].into(), zone: Zone::Internet, names: &["a.example".into()] };
+    let mut log = EgressLog::default();
+    log.add_shared(&api, "b.example", to, &api.rights(&shop()), NOW);
+
+    assert_eq!(suggested(&mut log), ["b.example 80/tcp,443/tcp"]);
+}
+
+#[test]
+fn a_client_takes_a_later_value_unless_that_value_has_only_lost_labels() {
+    for (had_all_labels, name, has_all_labels, is_taken) in [
+        (true, "api", true, true),
+        (false, "api", false, true),
+        (true, "web", false, true),
+        (true, "api", false, false),
+    ] {
+        let mut known = Client { has_all_labels: had_all_labels, ..labelled("api", "host:80") };
+        let later = Client { has_all_labels, ..client(name) };
+        known.renew(later.clone());
+        assert_eq!(known == later, is_taken, "{had_all_labels} {later:?}");
+    }
+}
+
+#[test]
+fn the_label_of_a_running_successor_allows_an_earlier_call() {
+    let labels = ContainerLabels::new([(ALLOW_OUT_LABEL.into(), "host:443".into())].into(), |_, _| false);
+    let endpoints = vec![EndpointDetails {
+        engine_id: "e".into(),
+        network: "net1".into(),
+        has_engine_names: false,
+        families: Vec::new(),
+        links: BTreeMap::new(),
+        container: RunningContainer { labels: Arc::new(labels), ..RunningContainer::default() },
+    }];
+    let mut details = Details::default();
+    details.apply([("c".into(), Some(ContainerDetails { endpoints, ..ContainerDetails::default() }))].into());
+
+    let net = network(NET.0, false, false);
+    let plain = endpoint(10, &net, 1, 1, None);
+    let api = Endpoint { name: "api".into(), engine_id: Some("e".into()), container_id: Some("c".into()), ..plain };
+    let mut log = EgressLog::default();
+    call(&mut log, "192.168.1.1", Zone::Host, &[]);
+
+    for (phase, is_allowed) in [(Stopped, false), (Active, true)] {
+        let state = state(vec![net.clone()], vec![Endpoint { state: phase, ..api.clone() }]);
+        assert_eq!(log.list(&state, &details, NodeId(1), NET, NOW).drops[0].allowed, is_allowed);
+    }
+}
+
+#[test]
+fn the_endpoints_of_a_container_share_its_sandbox_or_else_its_id() {
+    let row = |id, container: Option<&str>| Endpoint {
+        container_id: container.map(str::to_owned),
+        ..endpoint(id, &network(id, false, false), 1, 1, None)
+    };
+    let unplaced = |id, state| Endpoint { state, ..row(id, Some("a")).unplaced() };
+    let rows = vec![unplaced(1, Active), unplaced(2, Active), unplaced(3, Stopped), row(4, Some("b")), row(5, None)];
+    let state = state(Vec::new(), rows);
+
+    for (id, expected) in [(1, &[1, 2][..]), (3, &[1, 2, 3]), (4, &[4, 5])] {
+        let found = endpoints_with(&state, &state.endpoints[&EndpointId(id)]);
+        assert_eq!(Vec::from_iter(found.iter().map(|own| own.id.0)), expected);
+    }
 }

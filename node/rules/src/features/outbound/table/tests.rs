@@ -4,7 +4,7 @@ use pontoon_model::id::RuleId;
 use pontoon_model::policy::PolicyMode;
 
 use super::*;
-use crate::dataplane::nft::{Elements, Value};
+use crate::dataplane::nft::{Element, Elements, Family, Value};
 use crate::features::outbound::rights::Permit;
 
 /// Returns a container with a label of its own, and with the first `shared` rules of a network.
@@ -80,6 +80,7 @@ fn an_enforced_port_is_never_released() {
 fn an_address_of_two_ports_belongs_to_neither() {
     let mut layout = Layout::new(0);
     layout.update(&with([container(2, 0)]));
+    assert_eq!(layout.sources(), [IpAddr::from([172, 18, 0, 2])].into());
 
     let successor = ("veth9".to_owned(), container(2, 0).1);
     layout.update(&with([container(2, 0), successor.clone()]));
@@ -104,4 +105,132 @@ fn the_internet_excludes_the_metadata_of_clouds() {
     for address in ["169.255.0.0", "168.63.129.17", "172.32.0.0", "2001:db8::1"] {
         assert!(!is_excluded(address), "{address}");
     }
+}
+
+/// Returns each target with each part of its grant, without the numbers of the groups.
+fn grants(elements: &Elements) -> Vec<String> {
+    let text = |element: &Element| {
+        let parts = element.key.iter().filter(|part| !matches!(part, Value::Class(_)));
+        parts.fold(element.set.to_owned(), |text, part| format!("{text} {part}"))
+    };
+
+    let mut found = Vec::new();
+    for (target, grant) in elements {
+        let parts =
+            elements.keys().filter(|part| part.set.starts_with("granted") && part.key.first() == grant.as_ref());
+        found.extend(parts.map(|part| format!("{}: {}", text(target), text(part))));
+    }
+    found
+}
+
+/// Returns the sets that each transaction changes.
+fn changed_sets(change: &Change) -> Vec<String> {
+    let sets = |elements: Vec<&Element>| BTreeSet::from_iter(elements.iter().map(|element| element.set));
+    change.transactions().into_iter().map(|elements| Vec::from_iter(sets(elements)).join(" ")).collect()
+}
+
+fn openings(ports: &[&str]) -> Openings {
+    [([198, 51, 100, 1].into(), ports.iter().map(|port| port.parse().unwrap()).collect())].into()
+}
+
+#[test]
+fn each_target_leads_to_the_blocks_of_its_ports() {
+    let rules = [("host", "icmp"), ("internet", "15-32/udp"), ("10.1.2.0/23", "all"), ("[2001:db8::/32]", "vrrp")];
+    let permits = rules.map(|(target, ports)| {
+        (target.parse().unwrap(), [Permit { rule: None, ports: Traffic::parse_list(ports).unwrap() }].into())
+    });
+    let rights = Arc::new(Rights { mode: PolicyMode::Enforce, permits: permits.into() });
+    let binding = Binding { rights, opened: openings(&["443"]), ..container(2, 0).1 };
+
+    let expected = [
+        "opened4 172.18.0.2 198.51.100.1: granted_ports 6 443 443",
+        "prefixes4_24 10.1.2.0: granted_all",
+        "prefixes4_24 10.1.3.0: granted_all",
+        "prefixes6_32 2001:db8::: granted_protocols 112",
+        "to_host: granted_protocols 1",
+        "to_host: granted_protocols 58",
+        "to_internet: granted_ports 17 15 15",
+        "to_internet: granted_ports 17 16 31",
+        "to_internet: granted_ports 17 32 32",
+    ];
+    assert_eq!(grants(&Layout::new(0).update(&with([("veth2".into(), binding)])).to), expected);
+}
+
+#[test]
+fn a_hold_surrounds_the_switch_of_the_containers() {
+    let mut layout = Layout::new(0);
+    layout.update(&with([]));
+
+    let held = Wanted { held: ["bridge".into()].into(), released: ["veth9".into()].into(), ..with([container(2, 1)]) };
+    let switch = "command_lists4 enforced held label_lists4 own4 restricted4 tickets4";
+    assert_eq!(changed_sets(&layout.update(&held)), ["granted_ports prefixes4_24 prefixes4_32 released", switch]);
+
+    let change = layout.update(&with([container(2, 0)]));
+    assert_eq!(changed_sets(&change), ["command_lists4 own4 tickets4", "held", "released"]);
+}
+
+#[test]
+fn only_the_switch_exceeds_the_size_of_a_batch() {
+    let mut layout = Layout::new(0);
+    layout.update(&with([]));
+    let names: BTreeSet<String> = (0..501).map(|number| format!("if{number}")).collect();
+
+    let change = layout.update(&Wanted { held: names.clone(), released: names, ..with([]) });
+    assert_eq!(Vec::from_iter(change.transactions().iter().map(Vec::len)), [500, 1, 501]);
+}
+
+#[test]
+fn a_container_gets_a_new_ticket_only_if_a_learned_address_loses_a_port() {
+    let mut layout = Layout::new(0);
+    layout.update(&with([container(2, 0)]));
+
+    for (ports, expected) in [
+        (&["443"][..], &["opened4"][..]),
+        (&["80", "443"], &["granted_ports", "opened4"]),
+        (&["443"], &["opened4 own4 tickets4"]),
+        (&[], &["opened4 own4 tickets4"]),
+    ] {
+        assert_eq!(changed_sets(&layout.open("veth2", &openings(ports))), expected, "{ports:?}");
+    }
+}
+
+#[test]
+fn the_numbers_skip_the_priorities_of_unknown_and_released_ports() {
+    let mut groups = groups::Groups::new(u32::MAX - 1);
+    assert_eq!([(); 3].map(|()| groups.next_number()), [u32::MAX, 2, 3].map(Value::Class));
+}
+
+#[test]
+fn an_audited_port_passes_a_hold_and_is_not_enforced() {
+    let rights = Arc::new(Rights { mode: PolicyMode::Audit, ..Rights::default() });
+    let mut layout = Layout::new(0);
+    layout.update(&with([]));
+
+    let change = layout.update(&with([("veth2".into(), Binding { rights, ..container(2, 0).1 })]));
+    assert_eq!(changed_sets(&change), ["released", "audited4 own4 restricted4 tickets4"]);
+}
+
+#[test]
+fn new_tables_close_with_the_elements_of_ports_and_bridges() {
+    let held = Wanted { held: ["bridge".into()].into(), released: ["veth9".into()].into(), ..with([container(2, 1)]) };
+    let elements = Layout::new(0).update(&held).to;
+
+    let closing = Vec::from_iter(elements.into_keys().filter(closes).map(|element| (element.set, family_of(&element))));
+    assert_eq!(closing, [("enforced", Family::Bridge), ("held", Family::Inet), ("released", Family::Bridge)]);
+}
+
+#[test]
+fn the_length_of_a_refusals_key_tells_its_family_and_its_port() {
+    let refusal = Refusal::default();
+
+    for (length, source, destination) in
+        [(4, [1_u8; 4].into(), [2_u8; 4].into()), (16, [1_u8; 16].into(), [2_u8; 16].into())]
+    {
+        let decode = |rest: &[u8]| Refused::decode(&[&vec![1; length], &vec![2; length], rest].concat(), refusal);
+        let refused = |protocol, port| Some(Refused { source, destination, protocol, port, refusal });
+
+        assert_eq!(decode(&[6, 0, 0, 0, 1, 187, 0, 0]), refused(6, 443));
+        assert_eq!(decode(&[112, 0, 0, 0]), refused(112, 0));
+    }
+    assert_eq!(Refused::decode(&[0; 11], refusal), None);
 }
