@@ -308,8 +308,8 @@ fn a_network_of_docker_with_its_own_way_out_is_a_bypass() {
     }
     let mut host = Host::new();
     host.join(10, 1, 1);
-    let bypass = "container c10 bypasses its egress rules through network bridge; give that network the driver pontoon, \
-                  or run docker network disconnect bridge c10";
+    let bypass = "container c10 bypasses its egress rules through network bridge; give that network the driver \
+                  pontoon, or run docker network disconnect bridge c10";
 
     for (id, idle, expected) in [("c2", false, &[][..]), ("c1", true, &[]), ("c1", false, &[bypass])] {
         let listed = SeenContainer { id: id.into(), idle, attachments: attachments.clone(), ..<_>::default() };
