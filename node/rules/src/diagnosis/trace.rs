@@ -125,3 +125,19 @@ impl Marker {
         Some(Self { spot, has_passed: side == "passed" })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_tag_has_a_whole_block_of_high_ports() {
+        assert_eq!([0, 1, 139, 140].map(tag), [61_024, 61_056, 65_472, 61_024]);
+    }
+
+    #[test]
+    fn only_the_hooks_before_the_forwarding_are_inbound() {
+        let inbound = Hook::OF_IP.into_iter().filter(|hook| hook.is_inbound());
+        assert_eq!(Vec::from_iter(inbound), [Hook::Prerouting, Hook::Input]);
+    }
+}

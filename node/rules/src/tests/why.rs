@@ -1,20 +1,26 @@
 //! Explanations of connections. Each test breaks one fact of a working connection, and checks the step that is blamed.
 
 mod calls;
+mod ends;
 mod engines;
+mod ports;
 mod traces;
 
 use pontoon_model::container::Health;
-use pontoon_model::id::{EndpointId, NetworkId};
-use pontoon_model::object::{Endpoint, EndpointState};
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, EndpointState, Network, Node};
+use pontoon_model::owner::Runtime;
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::state::State;
-use pontoon_proto::v1::{EndFacts, EndQuestion, Level, PathTest, ProbeResult, Resolution, StepKind, WhyResponse};
+use pontoon_proto::v1::{
+    EndFacts, EndQuestion, Level, MovableHolder, PathTest, ProbeResult, Resolution, StepKind, WhyResponse,
+};
 
 use super::services::add_service;
 use super::{BTreeMap, BTreeSet, endpoint, network, state};
 use crate::cluster::hosts::Outage;
 use crate::containers::facts::ContainerFacts;
+use crate::diagnosis::trace::Waypoint;
 use crate::diagnosis::why::{
     ClusterFacts, ContainerPair, EndAnswer, MAX_PAIRS, NoAnswer, Question, WalkStep, find_pairs, of_families, verdict,
     walk,
@@ -28,6 +34,13 @@ const DB: EndpointId = EndpointId(4);
 /// The client `web` (10.0.1.4) on node1, the server `db` (10.0.1.6) on node2, and the answers of both nodes.
 struct Connection {
     state: State,
+    /// The asked node's facts for services.
+    services: ContainerFacts,
+    /// Dead hosts, as the asked node's name server knows them.
+    dead: BTreeSet<NodeId>,
+    holders: Vec<MovableHolder>,
+    /// The first word of the question.
+    from: &'static str,
     /// The second word of the question.
     to: &'static str,
     client: EndAnswer,
@@ -50,6 +63,10 @@ impl Connection {
 
         Self {
             state: state(vec![shared, other], endpoints),
+            services: ContainerFacts::default(),
+            dead: BTreeSet::new(),
+            holders: Vec::new(),
+            from: "web",
             to: "db:5432",
             client: Ok(EndFacts { source: "10.0.1.4".into(), probes: vec![answer], ..healthy.clone() }),
             server: Ok(EndFacts { source: "10.0.1.6".into(), listeners: vec!["0.0.0.0:5432".into()], ..healthy }),
@@ -75,12 +92,36 @@ impl Connection {
         self.state.endpoints.get_mut(&DB).unwrap()
     }
 
+    fn web(&mut self) -> &mut Endpoint {
+        self.state.endpoints.get_mut(&WEB).unwrap()
+    }
+
+    fn network(&mut self) -> &mut Network {
+        self.state.networks.get_mut(&NET).unwrap()
+    }
+
+    fn node(&mut self, id: u64) -> &mut Node {
+        self.state.nodes.get_mut(&NodeId(id)).unwrap()
+    }
+
+    /// Adds a running container on node3.
+    fn add(&mut self, id: u64, name: &str) -> &mut Endpoint {
+        let new =
+            Endpoint { name: name.into(), state: EndpointState::Active, ..endpoint(id, self.network(), 3, id, None) };
+        self.state.endpoints.entry(new.id).or_insert(new)
+    }
+
+    fn waypoint(&self, id: EndpointId) -> Waypoint {
+        let endpoint = &self.state.endpoints[&id];
+        Waypoint::of(endpoint, &self.state.nodes[&endpoint.node].name)
+    }
+
     fn set_policy(&mut self, mode: &str) {
-        self.state.networks.get_mut(&NET).unwrap().labels.insert(PolicyMode::LABEL.into(), mode.into());
+        self.network().labels.insert(PolicyMode::LABEL.into(), mode.into());
     }
 
     fn question(&self) -> Question {
-        Question::parse("web", self.to).unwrap()
+        Question::parse(self.from, self.to).unwrap()
     }
 
     fn find_pairs(&self) -> Result<(Vec<Vec<ContainerPair>>, usize), WalkStep> {
@@ -93,10 +134,10 @@ impl Connection {
 
         let known = ClusterFacts {
             state: &state,
-            names: OwnFacts { local: &LocalNames::default(), rebound: &BTreeMap::new(), dead: &BTreeSet::new() },
-            services: &ContainerFacts::default(),
+            names: OwnFacts { local: &LocalNames::default(), rebound: &BTreeMap::new(), dead: &self.dead },
+            services: &self.services,
             ended: &BTreeSet::new(),
-            holders: &[],
+            holders: &self.holders,
         };
         decide(&known)
     }
@@ -125,6 +166,11 @@ impl Connection {
         commands.map(|command| format!("{}# {}", command.node_name, command.line)).collect()
     }
 
+    #[track_caller]
+    fn says(&self, expected: &str) {
+        assert_says(&self.answer(), expected);
+    }
+
     /// Asserts that the answer ends with this failure.
     #[track_caller]
     fn fails_at(&self, kind: StepKind, evidence: &str) {
@@ -145,6 +191,33 @@ impl Connection {
     }
 }
 
+/// Asserts that an answer has a text. Each step is a line `LEVEL KIND: EVIDENCE | CURE | NODE# COMMAND`.
+#[track_caller]
+fn assert_says(answer: &WhyResponse, expected: &str) {
+    let mut text = String::new();
+    for step in &answer.steps {
+        let mut parts = vec![step.evidence.clone(), step.cure.clone()];
+        parts.retain(|part| !part.is_empty());
+        parts.extend(step.commands.iter().map(|command| format!("{}# {}", command.node_name, command.line)));
+        text += &format!("{:?} {:?}: {}\n", step.level(), step.kind(), parts.join(" | "));
+    }
+
+    assert!(text.contains(expected), "{expected:?} is missing in\n{text}");
+}
+
+fn give_to_docker(endpoint: &mut Endpoint) {
+    endpoint.engine_id = Some(format!("e{}", endpoint.id));
+}
+
+fn give_to_podman(endpoint: &mut Endpoint) {
+    give_to_docker(endpoint);
+    endpoint.runtime = Some(Runtime::Podman);
+}
+
+fn resolution(address: &str) -> Resolution {
+    Resolution { addresses: vec![address.into()], ..Resolution::default() }
+}
+
 /// Change of one fact.
 type Fault = fn(&mut Connection);
 
@@ -161,6 +234,7 @@ fn a_working_connection_passes_every_step_and_needs_no_tunnel_on_one_host() {
     assert_eq!(passed(connection.answer()), all);
 
     connection.db().node = super::ME;
+    connection.says("Ok Host: node1 answers");
     assert_eq!(
         passed(connection.answer()),
         [Name, Network, Host, Container, Policy, Sender, Receiver, Listener, Probe]
@@ -169,7 +243,8 @@ fn a_working_connection_passes_every_step_and_needs_no_tunnel_on_one_host() {
 
 #[test]
 fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
-    let cases: [(Fault, _, _); 9] = [
+    let cases: [(Fault, _, _); 10] = [
+        (|c| c.server().path.as_mut().unwrap().limiting_queue = "tbf".into(), StepKind::Path, "the queue tbf of node2"),
         (|c| c.client().static_mac = "02:00:00:00:00:77".into(), StepKind::Sender, "a static ARP entry in web"),
         (|c| c.server().run = Some(engines::run("running", 5)), StepKind::Container, "is in a restart loop"),
         (|c| c.server = Err(NoAnswer::Outage(Outage::HostDown)), StepKind::Host, "node node2 is down"),
@@ -251,6 +326,9 @@ fn a_narrow_direction_fails_and_only_a_valid_mtu_is_advised() {
     connection.fails_at(StepKind::Path, "packets of 1449 bytes");
     assert_eq!(connection.commands(), ["# pontoon network set net1 --mtu 1449"]);
 
+    connection.client().path.as_mut().unwrap().largest = 576;
+    assert_eq!(connection.commands(), ["# pontoon network set net1 --mtu 576"]);
+
     connection.client().path.as_mut().unwrap().largest = 60;
     connection.fails_at(StepKind::Path, "packets of 60 bytes");
     assert!(connection.commands().is_empty());
@@ -286,6 +364,7 @@ fn a_connection_that_the_policy_refuses_is_not_probed() {
     connection.set_policy("audit");
     connection.warns_at(StepKind::Policy, "no rule of network net1 (audit) allows");
     assert_eq!(connection.inquiry().probed, ["10.0.1.6"]);
+    assert!(connection.inquiry().excused);
 
     connection.set_policy("enforce");
     connection.fails_at(StepKind::Policy, "no rule of network net1 (enforce) allows");
@@ -300,6 +379,9 @@ fn a_service_is_probed_after_its_backend() {
 
     connection.client().probes.push(ProbeResult::default());
     connection.fails_at(StepKind::Probe, "db on node2 answers, but a connection to its service fails");
+
+    connection.client().probes[0] = ProbeResult::default();
+    connection.says("Failure Probe: a connection to db on node2 fails");
 }
 
 #[test]
@@ -447,4 +529,119 @@ fn a_server_without_an_answer_of_its_node_is_not_said_to_run() {
 
     let expected = [StepKind::Container, StepKind::Tunnel, StepKind::Path, StepKind::Receiver, StepKind::Listener];
     assert_eq!(Vec::from_iter(untested.map(|step| step.kind())), expected);
+}
+
+#[test]
+fn only_the_clients_node_probes_and_resolves() {
+    let mut connection = Connection::working();
+    assert_eq!(connection.inquiry().name, "", "the daemon answers no query of this client");
+
+    give_to_docker(connection.web());
+    let about = |own: EndpointId, peer: EndpointId, address: &str| EndQuestion {
+        endpoint: own.0,
+        peer: peer.0,
+        peer_address: address.into(),
+        port: "5432/tcp".into(),
+        ..EndQuestion::default()
+    };
+    let client =
+        EndQuestion { probed: vec!["10.0.1.6".into()], name: "db".into(), samples: 20, ..about(WEB, DB, "10.0.1.6") };
+    let (pairs, _) = connection.find_pairs().unwrap();
+    assert_eq!(pairs[0][0].questions(&connection.question()), [client, about(DB, WEB, "10.0.1.4")]);
+
+    connection.to = "db:53/udp";
+    assert_eq!(connection.inquiry().samples, 0);
+}
+
+#[test]
+fn the_steps_of_hosts_and_tunnels_have_their_details() {
+    let cases: [(Fault, _); 7] = [
+        (|_| {}, "Ok Host: node1 and node2 answer"),
+        (|_| {}, "Ok Sender: node1 has its interfaces, entries and routes\n"),
+        (|c| c.client().repairs = 1, "routes, after an update just now"),
+        (|c| c.network().encrypted = true, "WireGuard works in both directions\n"),
+        (|c| c.server().path.as_mut().unwrap().relay = "node3".into(), "both directions, through node3"),
+        (|c| c.client().source.clear(), "node1# nsenter --net=/run/netns/c2 ip route replace 10.0.1.6 dev eth1"),
+        (|c| c.client = Err(NoAnswer::Outage(Outage::HostDown)), "Failure Host: node node1 is down"),
+    ];
+
+    for (change, expected) in cases {
+        let mut connection = Connection::working();
+        change(&mut connection);
+        connection.says(expected);
+    }
+}
+
+#[test]
+fn a_dead_host_of_the_server_needs_no_test_by_the_client() {
+    let server = Err(NoAnswer::Outage(Outage::HostDown));
+    Connection { client: Err(NoAnswer::Older), server, ..Connection::working() }.says("Host: node node2 is down");
+}
+
+#[test]
+fn a_closed_tunnel_precedes_the_listener_and_nat_explains_only_a_plain_one() {
+    let mut connection = Connection::unanswered();
+    connection.node(2).behind_nat = true;
+    connection.server().path = Some(PathTest::default());
+    connection.server().listeners.clear();
+    connection.fails_at(StepKind::Tunnel, "plain VXLAN does not cross the NAT between node1 and node2");
+
+    connection.network().encrypted = true;
+    connection.fails_at(StepKind::Tunnel, "WireGuard packets from node1 to node2 are lost");
+}
+
+#[test]
+fn the_step_of_the_probes_claims_only_what_was_tried() {
+    let answered = || ProbeResult { round_trip_us: Some(250), ..ProbeResult::default() };
+
+    for (result, expected) in [
+        (answered(), "Ok Probe: a connection takes 0.25 ms\n"),
+        (ProbeResult { sent: 20, ..answered() }, "0.25 ms, and 0 of 20 probes are lost"),
+        (ProbeResult { user: 33, sent_as_root: true, ..answered() }, "of root works, but none of user 33 was tried"),
+        (ProbeResult { sent: 20, ..ProbeResult::default() }, "Warning Probe: the first probe to db on node2"),
+        (ProbeResult { sent: 20, lost: 20, ..ProbeResult::default() }, "fails: no answer"),
+    ] {
+        let mut connection = Connection::working();
+        connection.client().probes = vec![result];
+        connection.says(expected);
+    }
+}
+
+#[test]
+fn without_a_failure_the_verdict_prefers_a_warning_and_then_an_untested_step() {
+    let good = Connection::working();
+    let mut untested = Connection::working();
+    untested.server().path = None;
+    let mut warned = Connection::working();
+    warned.server().unaccepted = 1;
+
+    for (better, worse) in [(&good, &untested), (&untested, &warned)] {
+        assert_eq!(verdict(&good.question(), vec![better.steps(), worse.steps()]).steps, worse.answer().steps);
+    }
+}
+
+#[test]
+fn a_missing_name_is_not_blamed_if_a_later_step_has_the_reason() {
+    let mut connection = Connection::unanswered();
+    connection.client().resolution = Some(Resolution::default());
+    connection.server().runs = false;
+    connection.fails_at(StepKind::Container, "db on node2 does not run");
+}
+
+#[test]
+fn a_search_domain_is_blamed_only_at_dockers_resolver() {
+    let cases: [(fn(&mut Endpoint), _, _, _); 4] = [
+        (give_to_docker, "127.0.0.11", "db.corp", "web on node1 asks for db.corp before db"),
+        (give_to_docker, "127.0.0.11", "DB", "127.0.0.11 of web on node1 does not answer for db"),
+        (give_to_podman, "127.0.0.11", "db.corp", "127.0.0.11 of web on node1 does not answer for db"),
+        (give_to_podman, "192.0.2.1", "db.corp", "192.0.2.1 of web on node1 does not answer for db"),
+    ];
+
+    for (give, server, name, evidence) in cases {
+        let found = Resolution { silent: vec![server.into()], unanswered: name.into(), ..Resolution::default() };
+        let mut connection = Connection::working();
+        give(connection.web());
+        connection.client().resolution = Some(found);
+        connection.fails_at(StepKind::Name, evidence);
+    }
 }

@@ -209,3 +209,119 @@ impl TraceLog {
         drops
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv6Addr;
+
+    use super::*;
+
+    const REQUEST: &str = "input_entered_request_plain";
+    const REPLY: &str = "input_entered_reply_plain";
+
+    /// Returns the message of a rule that accepts a packet to 10.0.0.2.
+    fn message(packet: u64, table: &str, chain: &str) -> TraceMessage {
+        let headers = Some(Headers {
+            source: "10.0.0.1:61024".parse().unwrap(),
+            destination: "10.0.0.2:80".parse().unwrap(),
+            protocol: Some(Protocol::Tcp),
+            incoming: "eth0".into(),
+            outgoing: "eth1".into(),
+        });
+        TraceMessage {
+            packet,
+            family: "ip",
+            table: table.into(),
+            chain: chain.into(),
+            handle: Some(1),
+            drops: false,
+            headers,
+        }
+    }
+
+    #[test]
+    fn the_headers_of_both_families_give_sockets_and_protocol() {
+        let v4 = |protocol| vec![0x45, 0, 0, 40, 0, 0, 0, 0, 64, protocol, 0, 0, 10, 0, 0, 1, 10, 0, 0, 2];
+        let mut v6 = vec![0x60, 0, 0, 0, 0, 8, 17, 64];
+        v6.extend([1, 2].into_iter().flat_map(|last| Ipv6Addr::new(0xfd00, 0, 0, 0, 0, 0, 0, last).octets()));
+        let ports = [1, 0, 0, 80];
+
+        for (ip, sockets, protocol) in [
+            (v4(6), "10.0.0.1:256 10.0.0.2:80", Some(Protocol::Tcp)),
+            (v4(1), "10.0.0.1:256 10.0.0.2:80", None),
+            (v6, "[fd00::1]:256 [fd00::2]:80", Some(Protocol::Udp)),
+        ] {
+            let headers = Headers::parse(&ip, &ports).unwrap();
+            assert_eq!(format!("{} {}", headers.source, headers.destination), sockets);
+            assert_eq!(headers.protocol, protocol);
+            assert_eq!(Headers::parse(&ip[..ip.len() - 1], &ports), None);
+        }
+    }
+
+    #[test]
+    fn the_own_markers_count_both_sides_of_a_hook() {
+        let mut log = TraceLog::new("trace");
+        log.add(message(1, "trace", "ingress_entered_reply_wrapped"));
+        log.add(message(2, "trace", REQUEST));
+        log.add(message(3, "trace", REQUEST));
+        log.add(message(3, "trace", "input_passed_request_plain"));
+        log.add(message(4, "other_trace", REQUEST));
+
+        let input = Sighting {
+            hook: "input".into(),
+            entered: 2,
+            passed: 1,
+            source: "10.0.0.1".into(),
+            destination: "10.0.0.2".into(),
+            incoming: "eth0".into(),
+            interface: "eth1".into(),
+            ..Sighting::default()
+        };
+        let ingress = Sighting { hook: "ingress".into(), reply: true, wrapped: true, entered: 1, ..input.clone() };
+        assert_eq!(log.sightings(), [ingress, input]);
+        assert!(log.drops().is_empty());
+    }
+
+    #[test]
+    fn drops_are_counted_by_rule_and_a_hook_that_keeps_all_probes_counts_too() {
+        let mut log = TraceLog::new("trace");
+        let drops = [(REQUEST, "a", 1), (REQUEST, "a", 1), (REQUEST, "a", 2), (REQUEST, "b", 1), (REPLY, "a", 1)];
+        for (packet, (marker, chain, handle)) in (1..).zip(drops) {
+            log.add(message(packet, "trace", marker));
+            log.add(TraceMessage { drops: true, handle: Some(handle), ..message(packet, "filter", chain) });
+        }
+        log.add(TraceMessage { drops: true, ..message(8, "filter", "unmarked") });
+        log.add(message(9, "trace", "output_entered_request_plain"));
+
+        let drops = log.drops();
+        let rows = drops.iter().map(|drop| (drop.spot.is_reply, drop.chain.as_deref(), drop.handle, drop.packets));
+        let expected = [
+            (false, Some("ip filter a"), Some(1), 2),
+            (false, Some("ip filter a"), Some(2), 1),
+            (false, Some("ip filter b"), Some(1), 1),
+            (true, Some("ip filter a"), Some(1), 1),
+            (false, None, None, 1),
+        ];
+        assert_eq!(Vec::from_iter(rows), expected);
+    }
+
+    #[test]
+    fn the_translator_is_the_foreign_rule_before_a_new_destination_of_a_request() {
+        for (marker, table, handle, port, expected) in [
+            (REQUEST, "nat", Some(1), 8080, Some("ip nat DOCKER")),
+            (REQUEST, "nat", Some(1), 80, None),
+            (REQUEST, "nat", None, 8080, None),
+            (REQUEST, "trace", Some(1), 8080, None),
+            (REPLY, "nat", Some(1), 8080, None),
+        ] {
+            let mut next = message(1, "filter", "INPUT");
+            next.headers.as_mut().unwrap().destination.set_port(port);
+
+            let mut log = TraceLog::new("trace");
+            log.add(message(1, "trace", marker));
+            log.add(TraceMessage { handle, ..message(1, table, "DOCKER") });
+            log.add(next);
+            assert_eq!(log.translator.map(|rule| rule.full_chain()).as_deref(), expected, "{marker} {table} {port}");
+        }
+    }
+}

@@ -183,3 +183,74 @@ fn in_tunnel(from: SocketAddr, to: SocketAddr, is_encrypted: bool) -> String {
 
     if is_encrypted { between } else { format!("{between} {} {}", bytes(ETHERTYPE_OFFSET, 2), probe::ETHERTYPE) }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn request(port: &str) -> TraceRequest {
+        TraceRequest { tag: 61_024, port: port.into(), ..TraceRequest::default() }
+    }
+
+    /// Asserts that a rule with exactly this condition leads to the marker for a kind of packets.
+    #[track_caller]
+    fn assert_marks(request: &TraceRequest, kind: &str, condition: &str) {
+        let table = TraceScript::new("t", request, Some(4789)).of_ip();
+        assert!(table.contains(&format!("; {condition} {LIMIT} goto input_entered_{kind};")), "{condition}\n{table}");
+    }
+
+    #[test]
+    fn a_ping_has_the_tag_as_its_identifier() {
+        for (ipv6, kind, condition) in [
+            (false, "request_plain", "meta l4proto 1 @th,0,8 8 @th,32,16 61024"),
+            (false, "reply_plain", "meta l4proto 1 @th,0,8 0 @th,32,16 61024"),
+            (true, "request_plain", "meta l4proto 58 @th,0,8 128 @th,32,16 61024"),
+            (true, "reply_wrapped", "udp dport 4789 @th,224,16 34525 @th,288,8 58 @th,560,8 129 @th,592,16 61024"),
+        ] {
+            assert_marks(&TraceRequest { ipv6, ..request("") }, kind, condition);
+        }
+    }
+
+    #[test]
+    fn other_probes_have_the_tag_in_the_clients_port_and_only_a_handshake_needs_flags() {
+        let in_vxlan = "udp dport 4789 @th,224,16 2048 @th,312,8 6 @th,416,16 & 65504 == 61024 @th,504,8 & 6 != 0";
+
+        for (port, whole, kind, condition) in [
+            ("80/tcp", false, "request_plain", "meta l4proto 6 @th,0,16 & 65504 == 61024 @th,104,8 & 2 != 0"),
+            ("80/tcp", false, "reply_wrapped", in_vxlan),
+            ("80/tcp", true, "reply_plain", "meta l4proto 6 @th,16,16 & 65504 == 61024"),
+            ("53/udp", false, "request_plain", "meta l4proto 17 @th,0,16 & 65504 == 61024"),
+        ] {
+            assert_marks(&TraceRequest { whole, ..request(port) }, kind, condition);
+        }
+    }
+
+    #[test]
+    fn only_a_plain_tunnel_shows_the_ethertype_of_its_probes() {
+        let plain = TraceRequest { tunnel: vec!["10.0.0.1:1".into(), "10.0.0.2:2".into()], ..request("") };
+        assert_marks(&plain, "request_wrapped", "ip saddr 10.0.0.1 ip daddr 10.0.0.2 udp dport 2 @th,224,16 34997");
+
+        let tunnel = vec!["[fd00::1]:1".into(), "[fd00::2]:2".into()];
+        let encrypted = TraceRequest { tunnel, encrypted: true, ..plain };
+        assert_marks(&encrypted, "reply_wrapped", "ip6 saddr fd00::2 ip6 daddr fd00::1 udp dport 1");
+    }
+
+    #[test]
+    fn the_markers_lie_before_and_behind_all_usual_chains() {
+        let script = TraceScript::new("t", &request(""), None);
+        let devices = script.of_devices(&["eth0".into(), "eth1".into()]);
+
+        for (table, family, hook, marker) in [
+            (script.of_ip(), "inet", "forward priority -2000000000", "forward_entered"),
+            (script.of_ip(), "inet", "forward priority 2000000000", "forward_passed"),
+            (script.of_bridges(), "bridge", "prerouting priority -2000000000", "ingress_entered"),
+            (devices, "netdev", "ingress device \"eth1\" priority -2000000000", "ingress_entered"),
+        ] {
+            let chain = table.lines().find(|line| line.contains(&format!("type filter hook {hook};"))).unwrap();
+
+            assert!(table.starts_with(&format!("table {family} t {{\n")), "{table}");
+            assert!(chain.contains(&format!("goto {marker}_reply_plain;")), "{chain}");
+            assert!(table.contains(&format!("chain {marker}_reply_plain {{ meta nftrace set 1 accept; }}")), "{table}");
+        }
+    }
+}

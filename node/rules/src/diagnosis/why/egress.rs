@@ -191,7 +191,7 @@ mod tests {
 
     use super::*;
     use crate::features::outbound::rights::Permit;
-    use crate::fixtures::network;
+    use crate::fixtures::{endpoint, network, state};
 
     fn called(address: &str, zone: Zone) -> CalledAddress {
         CalledAddress { address: address.parse().unwrap(), zone, names: Vec::new(), source: "172.18.0.2".parse().ok() }
@@ -224,6 +224,9 @@ mod tests {
         addresses[1].names.push("a.example.org".to_owned());
         let answer = judge(PolicyMode::Enforce, "", &addresses);
         assert_eq!([answer.address, answer.unprobed], ["198.51.100.1", ""]);
+
+        addresses[0] = called("198.51.100.2", Zone::Internet);
+        assert_eq!(judge(PolicyMode::Enforce, "a.example.org", &addresses).address, "198.51.100.1");
     }
 
     #[test]
@@ -250,6 +253,46 @@ mod tests {
 
         assert_eq!(from("172.19.0.2"), Some((Level::Warning, "api is on network side".to_owned())));
         assert_eq!(from("no route"), None);
+        assert_eq!(from("198.51.100.1"), None);
+        assert_eq!(judge(PolicyMode::Enforce, "", &[called("127.0.0.1", Zone::Reserved)]).step, None);
         assert_eq!(judge(PolicyMode::Enforce, "missing.example.org", &[]).step, None);
+    }
+
+    #[test]
+    fn an_audit_warns_of_a_forbidden_name_for_an_open_address() {
+        let open = [CalledAddress { names: vec!["a.example.org".into()], ..called("198.51.100.1", Zone::Internet) }];
+        let step = |name| judge(PolicyMode::Audit, name, &open).step.unwrap();
+
+        assert_eq!(step("a.example.org").level(), Level::Ok);
+        assert!(step("pay.example").evidence.ends_with("(audit) allows api to look up pay.example"));
+    }
+
+    #[test]
+    fn a_refusal_tells_why_a_wildcard_omits_the_address() {
+        for (address, zone, clause) in [
+            ("172.18.0.1", Zone::Host, "an address of its host"),
+            ("192.168.1.2", Zone::Private, "which is not on the internet, so no wildcard opens it"),
+        ] {
+            let step = judge(PolicyMode::Enforce, "a.example.org", &[called(address, zone)]).step.unwrap();
+            assert!(step.evidence.ends_with(&format!("{address}, {clause}")), "{step:?}");
+        }
+    }
+
+    #[test]
+    fn the_strictest_network_of_a_container_restricts_it() {
+        let open = network(1, false, false);
+        let mut strict = network(2, false, false);
+        strict.labels.insert(PolicyMode::EGRESS_LABEL.into(), "enforce".into());
+        let on_both = endpoint(2, &open, 1, 2, None);
+        let free = endpoint(6, &open, 1, 6, None);
+        let endpoints = vec![on_both.clone(), endpoint(4, &strict, 1, 2, None), free.clone()];
+        let state = state(vec![open, strict], endpoints);
+        let sources = ["172.18.0.2".parse().unwrap()];
+        assert!(RestrictedClient::on(&state, &free, &sources, &[]).is_none());
+
+        let client = RestrictedClient::on(&state, &on_both, &sources, &[]).unwrap();
+        let step = client.judge(&JudgeEgressRequest::default(), &[called("192.168.1.2", Zone::Private)]).step.unwrap();
+        assert_eq!(step.evidence, "no egress rule of network net2 (enforce) allows icmp from c4 to 192.168.1.2");
+        assert_eq!(step.cure, "ask for TO:PORT, or add a rule for ping");
     }
 }

@@ -147,4 +147,20 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_word_has_at_most_600_bytes() {
+        let parse = |length| Question::parse("web", &"a".repeat(length));
+        assert_eq!(parse(600).unwrap().target().len(), 600);
+        assert_eq!(parse(601).unwrap_err().message, "a name has more than 600 bytes");
+    }
+
+    #[test]
+    fn a_question_lists_the_nodes_and_addresses_of_both_ends() {
+        let question = Question::parse("10.0.0.1@h1", "10.0.0.2@h2:80").unwrap();
+        assert_eq!(Vec::from_iter(question.nodes()), ["h1", "h2"]);
+        assert_eq!(Vec::from_iter(question.addresses().map(|address| address.to_string())), ["10.0.0.1", "10.0.0.2"]);
+        assert_eq!(question.called_name(), None);
+        assert_eq!(Question::parse("web", "db@h2:80").unwrap().called_name(), Some("db"));
+    }
 }

@@ -2,17 +2,21 @@
 
 use pontoon_model::host_link::HostLink;
 use pontoon_model::id::{EndpointId, NodeId};
-use pontoon_model::object::EndpointState;
+use pontoon_model::object::{EndpointState, NodeState};
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::port::HostAddresses;
 use pontoon_model::selector::Selector;
 use pontoon_model::service::PublishedPort;
-use pontoon_proto::v1::{ProbeResult, Resolution};
+use pontoon_proto::v1::{
+    DefaultRouteUse, EndQuestion, JudgeEgressRequest, JudgeEgressResponse, Level, ProbeQuestion, ProbeResult,
+    Resolution, StepKind, UnansweredCall, WhyStep,
+};
 
-use super::{Connection, DB, Fault, NET, add_service, endpoint};
-use crate::diagnosis::why::{NoAnswer, Question, find_pairs, verdict};
+use super::{Connection, DB, Fault, NET, WEB, add_service, assert_says, endpoint, give_to_docker, resolution};
+use crate::diagnosis::why::{Call, CallSource, NoAnswer, Question, WalkStep, find_pairs, verdict};
 
 /// Publishes port 443 of node1 for port 5432 of `db`.
-fn published() -> Connection {
+pub(super) fn published() -> Connection {
     let mut connection = Connection::working();
     let state = &mut connection.state;
     let port = "443".parse().unwrap();
@@ -39,19 +43,35 @@ fn published() -> Connection {
     connection
 }
 
-fn summary(connection: &Connection, words: &str, may_leave: bool) -> String {
+fn question(words: &str) -> Question {
     let (from, to) = words.split_once(' ').unwrap();
-    let question = Question::parse(from, to).unwrap();
+    Question::parse(from, to).unwrap()
+}
+
+pub(super) fn call(connection: &Connection, words: &str, may_leave: bool) -> Result<Call, WalkStep> {
+    let question = question(words);
     let found = connection.client.as_ref().ok().and_then(|facts| facts.resolution.as_ref());
 
-    let call = connection.knowing(|known| {
+    connection.knowing(|known| {
         let absent = find_pairs(known, &question).unwrap_err();
         let caller = known.caller(&question).ok_or(absent.clone())?;
         known.call(&question, &caller, known.callee(&question, &caller, found, absent)?, may_leave)
-    });
+    })
+}
+
+pub(super) fn steps(connection: &Connection, words: &str, may_leave: bool) -> Vec<WalkStep> {
     let result = connection.client.clone().map(|facts| facts.probes[0].clone());
     let backends = [[connection.client.clone(), connection.server.clone()]];
-    verdict(&question, vec![call.map_or_else(|step| vec![step], |call| call.walk(&result, &backends))]).summary
+    call(connection, words, may_leave).map_or_else(|step| vec![step], |call| call.walk(&result, &backends))
+}
+
+fn summary(connection: &Connection, words: &str, may_leave: bool) -> String {
+    verdict(&question(words), vec![steps(connection, words, may_leave)]).summary
+}
+
+#[track_caller]
+pub(super) fn call_says(connection: &Connection, words: &str, expected: &str) {
+    assert_says(&verdict(&question(words), vec![steps(connection, words, true)]), expected);
 }
 
 #[test]
@@ -64,6 +84,8 @@ fn an_answered_call_works_unless_it_has_not_come_from_outside() {
         ("outside node2:443", "but node node2 does not serve the published port"),
         ("outside@node1 node1:443", "cannot test from outside"),
         ("outside 127.0.0.1:443", "no address of another machine"),
+        ("web 0.0.0.0:443", "no address of another machine"),
+        ("web 224.0.0.1:443", "no address of another machine"),
         ("outside nowhere:443", "nowhere is no node"),
         ("web 10.0.1.77:80", "no container and no service"),
     ] {
@@ -102,9 +124,13 @@ fn a_name_that_only_the_client_knows_is_called() {
     connection.client().resolution = Some(Resolution::default());
     assert!(summary(&connection, "web example.org:443", true).contains("has no address for example.org"));
     assert!(summary(&connection, "web cache:80", true).contains("cache is on network net2"));
+    call_says(&connection, "web nobody.pontoon", "no container and no service");
+    call_says(&connection, "web nobody.net1", "no container and no service");
+    call_says(&connection, "web node2", "Ok Name: container web on node1 calls host node2 at 192.168.140.202");
 
     connection.client().resolution = Some(Resolution { addresses: vec!["172.19.0.3".into()], ..Resolution::default() });
     assert_eq!(summary(&connection, "web cache:80", true), "web reaches cache:80");
+    call_says(&connection, "web cache:80", "Ok Name: web on node1 resolves cache to 172.19.0.3");
 }
 
 #[test]
@@ -113,5 +139,152 @@ fn a_viewer_probes_only_published_ports() {
 
     for words in ["outside node1:22", "web 203.0.113.9:443", "outside 203.0.113.9@node1:443"] {
         assert!(summary(&published(), words, false).contains("a viewer may test only"), "{words}");
+    }
+}
+
+#[test]
+fn the_client_looks_up_only_a_name_that_its_networks_lack() {
+    let mut connection = published();
+    give_to_docker(connection.web());
+    connection.db().state = EndpointState::Stopped;
+    let caller = |words| connection.knowing(|known| known.caller(&question(words)));
+    assert!(caller("web db").is_none() && caller("web s1").is_none());
+
+    let Some(CallSource::Container(client)) = caller("web example.org") else { panic!("no client") };
+    let EndQuestion { endpoint, peer, peer_address, name, .. } = client.resolving("example.org");
+    assert_eq!((endpoint, peer, &*peer_address, &*name), (WEB.0, WEB.0, "10.0.1.4", "example.org"));
+}
+
+#[test]
+fn only_a_published_port_gets_many_probes() {
+    for (port, samples) in [("443/tcp", 20), ("22/tcp", 0)] {
+        let expected = ProbeQuestion {
+            endpoint: WEB.0,
+            address: "192.168.140.201".into(),
+            port: port.into(),
+            connects: true,
+            samples,
+            ..ProbeQuestion::default()
+        };
+        assert_eq!(call(&published(), &format!("web node1:{port}"), true).unwrap().probe(), expected);
+    }
+}
+
+#[test]
+fn the_asked_host_or_another_reachable_host_plays_the_outside() {
+    let cases: [(Fault, _); 5] = [
+        (|_| {}, 2),
+        (|c| c.services.node = Some(NodeId(3)), 3),
+        (|c| c.node(2).state = NodeState::Down, 3),
+        (|c| c.node(2).behind_nat = true, 3),
+        (|c| c.dead = [NodeId(2)].into(), 3),
+    ];
+
+    for (change, sender) in cases {
+        let mut connection = published();
+        connection.services.node = Some(NodeId(1));
+        change(&mut connection);
+        assert_eq!(call(&connection, "outside node1:443", true).unwrap().sender(), NodeId(sender));
+    }
+}
+
+#[test]
+fn the_guess_fits_the_error_and_the_called_machine() {
+    for (words, error, expected) in [
+        ("web 127.0.0.1:80", "connection refused", "a guess: this address never leaves"),
+        ("web 203.0.113.9:80", "network unreachable", "a guess: the container has no route"),
+        ("outside node1:22", "network unreachable", "a guess: the server is down"),
+        ("outside node1:22", "connection refused", "a guess: nothing listens on this port of that host"),
+        ("outside node1:443", "connection refused", "a guess: the server is down"),
+        ("web 203.0.113.9:80", "connection refused", "a guess: the machine answers"),
+        ("outside 203.0.113.9:80", "", "if a router leads it to a node, ask for 203.0.113.9@NODE"),
+        ("outside node3:22", "", "Failure Host: node node3 is down"),
+    ] {
+        let mut connection = published();
+        connection.dead.insert(NodeId(3));
+        connection.client().probes[0] = ProbeResult { error: error.into(), ..ProbeResult::default() };
+        call_says(&connection, words, expected);
+    }
+}
+
+#[test]
+fn the_host_of_a_restricted_client_judges_each_call_that_leaves_the_cluster() {
+    let answer = Resolution { answered: "pay.example".into(), ..resolution("203.0.113.9") };
+    let empty = Resolution::default();
+
+    for (mode, words, found, expected) in [
+        ("off", "web pay:443", &answer, None),
+        ("audit", "web pay:443", &answer, Some(("pay.example", Some("203.0.113.9")))),
+        ("enforce", "web pay.example:443", &empty, Some(("pay.example", None))),
+        ("enforce", "web pay:443", &empty, None),
+        ("enforce", "web host:443", &empty, Some(("", Some("192.168.140.201")))),
+    ] {
+        let mut connection = Connection::working();
+        connection.network().labels.insert(PolicyMode::EGRESS_LABEL.into(), mode.into());
+        let question = question(words);
+
+        let request = connection.knowing(|known| {
+            let caller = known.caller(&question).unwrap();
+            let callee = known.callee(&question, &caller, Some(found), find_pairs(known, &question).unwrap_err());
+            let CallSource::Container(client) = caller else { panic!("{caller:?}") };
+            known.egress_question(&question, &client, Some(found), callee.ok().as_ref())
+        });
+        let expected = expected.map(|(name, address)| JudgeEgressRequest {
+            endpoint: WEB.0,
+            name: name.into(),
+            addresses: Vec::from_iter(address.map(String::from)),
+            port: "443/tcp".into(),
+        });
+        assert_eq!(request, expected, "{mode} {words}");
+    }
+}
+
+#[test]
+fn the_egress_rules_can_end_a_call_without_a_probe() {
+    let words = "web 203.0.113.9:443";
+    let judged = |unprobed: &str| {
+        let step = Some(WhyStep { level: Level::Ok.into(), evidence: "allowed".into(), ..WhyStep::default() });
+        let response = JudgeEgressResponse { step, unprobed: unprobed.into(), address: String::new() };
+        call(&Connection::working(), words, true).unwrap().add_egress(response)
+    };
+    assert_eq!(judged(""), None);
+
+    let answer = verdict(&question(words), vec![judged("a lookup must come first").unwrap()]);
+    assert_says(&answer, "allowed\nUnspecified Probe: no probe was sent, because a lookup must come first");
+}
+
+fn default_route(endpoint: EndpointId, address: &str) -> DefaultRouteUse {
+    let ports = vec!["9092/tcp".into()];
+    DefaultRouteUse { endpoints: vec![endpoint.0], addresses: vec![address.into()], ports, calls: Vec::new() }
+}
+
+#[test]
+fn a_further_call_to_the_servers_default_route_is_a_warning() {
+    let calls = vec![UnansweredCall { address: "172.18.0.3".into(), port: "9092/tcp".into() }];
+    let mut connection = Connection::working();
+    connection.client().default_route = Some(DefaultRouteUse { calls, ..default_route(WEB, "172.18.0.2") });
+    connection.server().default_route = Some(default_route(DB, "172.18.0.3"));
+
+    connection.warns_at(StepKind::Network, "172.18.0.3 at port 9092/tcp, the address on the default route of db");
+}
+
+#[test]
+fn a_call_to_a_default_route_fails_unless_a_real_neighbour_answers() {
+    let words = "web 172.18.0.3:9092";
+    let question = question(words);
+    let blamed = "Failure Network: web on node1 calls 172.18.0.3 at port 9092/tcp, the address on the default route";
+
+    for (connection, of_web, of_db, expected) in [
+        (Connection::unanswered(), "172.18.0.2", "172.18.0.3", blamed),
+        (Connection::unanswered(), "172.18.0.2", "172.18.0.4", "Failure Probe"),
+        (Connection::working(), "172.18.0.2", "172.18.0.3", "Ok Probe"),
+        (Connection::working(), "172.18.0.3", "172.18.0.3", blamed),
+    ] {
+        let samples = [default_route(WEB, of_web), default_route(DB, of_db)];
+        let steps = connection.knowing(|known| {
+            let ends = (&known.caller(&question).unwrap(), "172.18.0.3".parse().unwrap());
+            known.with_default_routes(&question, ends, &samples, steps(&connection, words, true))
+        });
+        assert_says(&verdict(&question, vec![steps]), expected);
     }
 }
