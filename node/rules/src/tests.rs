@@ -1,5 +1,8 @@
 //! Tests and properties of the plan.
 
+mod access;
+mod announcements;
+mod clients;
 mod egress;
 mod egress_rules;
 mod encryption;
@@ -7,9 +10,12 @@ mod events;
 mod fast_path;
 mod firewall;
 mod fuzz;
+mod ipv6_switch;
 mod labels;
+mod link_objects;
 mod mtu;
 mod names;
+mod nft_scripts;
 mod objects;
 mod ping;
 mod policy;
@@ -28,24 +34,69 @@ use std::net::{IpAddr, Ipv4Addr};
 use ipnet::IpNet;
 use pontoon_model::encryption::Transport;
 use pontoon_model::fixtures;
-use pontoon_model::id::{EndpointId, Mac, NodeId, Vni};
+use pontoon_model::id::{EndpointId, Mac, NetworkId, NodeId, Vni};
 use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::{Endpoint, EndpointState, EngineNetwork, Family, Network, Node};
 use pontoon_model::state::State;
 use proptest::prelude::*;
 
+use crate::containers::facts::ContainerFacts;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::naming::KernelNames;
-use crate::dataplane::object::{BridgeUse, Ipv6, Key, Kind, Object};
+use crate::dataplane::nft::Table;
+use crate::dataplane::object::{BridgeUse, Ipv6, Key, Kind, Object, Veth};
 use crate::dataplane::observed::{Forwarding6, HostFacts, Observed, SandboxState};
 pub(crate) use crate::fixtures::*;
 use crate::reconcile::diff::{Step, plan};
 use crate::reconcile::drift::drift;
-use crate::reconcile::inputs::desired;
+use crate::reconcile::inputs::{Inputs, desired};
 use crate::reconcile::memory::Memory;
 
 fn want(state: &State) -> Desired {
-    desired(state, ME, &KernelNames::default(), &facts())
+    want_with(state, &facts())
+}
+
+fn want_with(state: &State, facts: &HostFacts) -> Desired {
+    desired(state, ME, &KernelNames::default(), facts)
+}
+
+fn inputs_with(state: &State, facts: (&HostFacts, &ContainerFacts), ending: &[EndpointId]) -> Inputs {
+    Inputs::with_own_facts(state, ME, &KernelNames::default(), facts, &ending.iter().copied().collect())
+}
+
+fn endpoint_mut(state: &mut State, id: u64) -> &mut Endpoint {
+    state.endpoints.get_mut(&EndpointId(id)).unwrap()
+}
+
+/// Gives the first network to this node's engine.
+fn add_engine_network(state: &mut State) {
+    let known = EngineNetwork { network: NetworkId(1), node: ME, id: "n1".into(), containers: Vec::new() };
+    state.engine_networks.insert((known.network, ME), known);
+}
+
+fn veth_of(desired: &Desired, is_egress: bool, id: u64) -> &Veth {
+    let Object::Veth(veth) = &desired.objects[&Key::Veth(is_egress, EndpointId(id))] else { panic!("no veth") };
+    veth
+}
+
+fn table_at<'a>(desired: &'a Desired, key: &Key) -> &'a Table {
+    let Some(Object::Table(table)) = desired.objects.get(key) else { panic!("no table at {key:?}") };
+    table
+}
+
+/// Returns the keys in a set, each with spaces between its parts.
+fn keys_in(table: &Table, set: &str) -> Vec<String> {
+    let elements = table.elements.keys().filter(|element| element.set == set);
+    elements.map(|element| Vec::from_iter(element.key.iter().map(ToString::to_string)).join(" ")).collect()
+}
+
+/// Asserts that the texts contain these parts, one part in each text.
+#[track_caller]
+fn contain(texts: &[String], parts: &[&str]) {
+    assert!(
+        texts.len() == parts.len() && texts.iter().zip(parts).all(|(text, part)| text.contains(part)),
+        "{texts:#?}"
+    );
 }
 
 fn texts(steps: &[Step]) -> Vec<String> {

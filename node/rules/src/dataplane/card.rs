@@ -181,4 +181,10 @@ mod tests {
         assert!(with(Ok(peer)).serves_all_peers());
         assert!(!with(Err(CardObstacle::OtherInterface)).serves_all_peers());
     }
+
+    #[test]
+    fn an_obstacle_names_its_mtu_or_its_error() {
+        assert_eq!(CardObstacle::Narrow(1400).to_string(), "the route has only MTU 1400");
+        assert_eq!(CardObstacle::Failed("no memory".into()).to_string(), "no memory");
+    }
 }

@@ -73,3 +73,25 @@ fn a_container_of_the_engine_gets_one_ipv6_interface_if_docker_gives_none() {
     assert!(addresses(HostFacts { forwarding6: Forwarding6::Off, ..facts() }).is_empty());
     assert!(addresses(HostFacts { gateway_taken: true, ..facts() }).is_empty());
 }
+
+#[test]
+fn the_gateway_bridge_prefers_the_engines_pools_and_avoids_the_routes_of_other_tables() {
+    for (destination, device, expected) in [
+        ("172.24.0.0/14", HostRoute::ENGINE_POOL, "172.24.0.0/16"),
+        ("10.200.0.0/14", HostRoute::ENGINE_POOL, "10.200.0.0/20"),
+        ("10.200.0.0/20", HostRoute::ENGINE_POOL, "10.200.0.0/24"),
+        ("10.200.0.0/24", HostRoute::ENGINE_POOL, "10.200.0.0/26"),
+        ("172.18.4.0/24", "table 7", "172.19.0.0/16"),
+        ("128.0.0.0/1", "table 7", "172.18.0.0/16"),
+    ] {
+        let routes = vec![HostRoute { destination: destination.parse().unwrap(), device: device.into() }];
+        assert_eq!(egress::choose(&HostFacts { routes, ..facts() }, &[], &[]), Some(expected.parse().unwrap()));
+    }
+}
+
+#[test]
+fn the_mac_on_the_gateway_bridge_follows_the_ipv4_address() {
+    for (subnet, mac) in [("192.168.16.0/20", "02:42:c0:a8:10:02"), ("fd00:9::/64", "02:42:ac:12:00:02")] {
+        assert_eq!(egress::interfaces(&small_state(), &node(1, &[subnet]), &facts())[0].mac.to_string(), mac);
+    }
+}

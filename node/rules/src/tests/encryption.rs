@@ -9,6 +9,8 @@ use pontoon_model::time::Timestamp;
 
 use super::*;
 use crate::dataplane::naming::vxlan_named;
+use crate::dataplane::object::{Address, Place};
+use crate::dataplane::relay::{Mesh, is_transit};
 use crate::dataplane::wireguard::{PeerSession, TunnelTest};
 use crate::dataplane::{path_mtu, probe};
 use crate::diagnosis::doctor::{self, Finding, Severity};
@@ -61,15 +63,6 @@ pub(super) fn any_state() -> impl Strategy<Value = State> {
             state
         },
     )
-}
-
-/// Asserts that the texts contain these parts, one part in each text.
-#[track_caller]
-fn contain(texts: &[String], parts: &[&str]) {
-    assert!(
-        texts.len() == parts.len() && texts.iter().zip(parts).all(|(text, part)| text.contains(part)),
-        "{texts:#?}"
-    );
 }
 
 fn between(before: &State, after: &State) -> Vec<String> {
@@ -233,4 +226,54 @@ fn the_doctor_names_a_silent_tunnel_and_a_wrong_key() {
         [look, TunnelTest::default()].map(|look| doctor::clear_packets(&look).level),
         [Severity::Warning, Severity::Ok]
     );
+}
+
+#[test]
+fn a_peer_with_our_own_data_address_is_reached_at_its_advertised_address() {
+    let mut state = encrypted(None);
+    node_mut(&mut state, 2).data_addr = state.nodes[&ME].data_addr;
+
+    let key = Key::WireGuardPeer(Slot::First, fixtures::tunnel(2).key);
+    let Object::WireGuardPeer(peer) = &want(&state).objects[&key] else { panic!("no peer") };
+    assert_eq!(peer.endpoint, Some("192.168.140.202:51871".parse().unwrap()));
+}
+
+#[test]
+fn a_peer_may_use_only_the_transit_addresses_of_its_paths() {
+    let mut state = encrypted(None);
+    for node in state.nodes.values_mut() {
+        node.behind_nat = node.id != NodeId(3);
+        node.tunnel.as_mut().unwrap().inner_key = Some(fixtures::tunnel(9).key);
+    }
+
+    for (me, slot, peer, expected) in [
+        (1, Slot::First, 2, &["100.96.0.2/32"][..]),
+        (1, Slot::Second, 2, &["100.112.0.2/32"]),
+        (1, Slot::First, 3, &["100.96.0.3/32", "100.96.12.0/22"]),
+        (3, Slot::First, 1, &["100.96.0.1/32", "100.96.12.1/32"]),
+    ] {
+        let allowed = Mesh::of(&state, NodeId(me)).unwrap().allowed(slot, NodeId(peer));
+        assert_eq!(Vec::from_iter(allowed.map(|prefix| prefix.to_string())), expected);
+    }
+}
+
+#[test]
+fn a_transit_address_is_in_its_range_and_in_our_namespace() {
+    for (place, address, expected) in [
+        (Place::Overlay, "100.96.0.1/22", true),
+        (Place::Overlay, "100.64.0.1/32", false),
+        (Place::Host, "100.96.0.1/22", false),
+    ] {
+        let address = address.parse().unwrap();
+        let own = Address { place, ifname: "pontoon_wg0".into(), address, broadcast: None, endpoint: None };
+        assert_eq!(is_transit(&own), expected, "{own}");
+    }
+}
+
+#[test]
+fn the_relay_to_a_node_is_the_relay_of_the_sending_device() {
+    let test = TunnelTest { relays: [((Slot::First, NodeId(2)), NodeId(3))].into(), ..TunnelTest::default() };
+    let relay_at = |step| test.relay_to(&rotating(step), NodeId(2)).map(|relay| relay.id);
+
+    assert_eq!([SwitchStep::Adding, SwitchStep::Sending].map(relay_at), [Some(NodeId(3)), None]);
 }

@@ -3,7 +3,7 @@
 use pontoon_model::log_index::LogIndex;
 
 use super::*;
-use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::containers::labels::keys::{ALLOW_ROUTERS, GUEST_BRIDGES_LABEL};
 use crate::dataplane::guard::socket_table;
 use crate::dataplane::probe;
 use crate::guard::{Set, guard};
@@ -73,4 +73,14 @@ fn a_guard_knows_ports_of_this_node_and_leases_of_all_nodes() {
     assert_eq!(of_set(Set::Routers), ["v2", "vx65537"]);
     assert_eq!(of(3), None);
     assert_eq!(Object::Table(Box::new(of(1).unwrap().table(true).unwrap())), want(&state).objects[&Key::Guard]);
+}
+
+#[test]
+fn the_firewall_closes_each_bridge_that_the_nodes_label_does_not_name() {
+    let mut state = state(Vec::new(), Vec::new());
+    let labels = BTreeMap::from([(GUEST_BRIDGES_LABEL.to_owned(), "virbr0, virbr1,".to_owned())]);
+    state.nodes.get_mut(&ME).unwrap().labels = labels.into();
+
+    let facts = HostFacts { inside: ["docker0", "virbr0", "virbr1"].map(String::from).into(), ..facts() };
+    assert_eq!(want_with(&state, &facts).firewall().unwrap().inside, ["docker0".to_owned()].into());
 }

@@ -4,7 +4,7 @@ use pontoon_model::command::PATHS;
 use pontoon_model::object::NodeState;
 
 use super::*;
-use crate::dataplane::path_mtu::{paths, report, search};
+use crate::dataplane::path_mtu::{paths, report, search, tunnel_overhead, tunnel_paths};
 use crate::diagnosis::doctor::narrow_paths;
 
 #[test]
@@ -79,5 +79,19 @@ fn only_a_path_between_nodes_of_a_network_needs_a_cure() {
         let found = narrow_paths(&state).pop();
         assert_eq!(found.is_some(), cure.is_some(), "{mtu}");
         assert!(found.zip(cure).is_none_or(|(found, cure)| found.cure.starts_with(cure)), "{mtu}");
+    }
+}
+
+#[test]
+fn the_largest_probe_across_nat_fills_the_tunnels_device() {
+    let mut state = encryption::encrypted(None);
+    state.networks.values_mut().for_each(|network| network.mtu = 1300);
+    state.nodes.get_mut(&NodeId(2)).unwrap().behind_nat = true;
+
+    for (underlay, overhead, full) in [(Family::V4, 60, 1410), (Family::V6, 80, 1430)] {
+        state.cluster.as_mut().unwrap().underlay = underlay;
+
+        assert_eq!([2, 3].map(|peer| tunnel_overhead(&state, ME, NodeId(peer))), [Some(overhead), None]);
+        assert_eq!(Vec::from_iter(tunnel_paths(&state, ME, &BTreeMap::new()).iter().map(|path| path.full)), [full]);
     }
 }

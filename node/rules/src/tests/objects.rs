@@ -1,12 +1,18 @@
 //! Tests of the names, attributes and descriptions of desired objects.
 
+use pontoon_model::level::BLOCKS;
+use pontoon_model::object::Sandbox;
+
 use super::*;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::dataplane::naming::bridge_named;
+use crate::dataplane::nft;
+use crate::dataplane::object::{Guard, Place, ReturnPath, Scope};
 use crate::dataplane::probe;
 use crate::guard::{Set, guard};
 
 fn want_on(facts: &HostFacts) -> Desired {
-    desired(&small_state(), ME, &KernelNames::default(), facts)
+    want_with(&small_state(), facts)
 }
 
 /// After an upgrade, the daemon recognizes its objects by these values.
@@ -104,4 +110,92 @@ fn a_description_names_the_damage() {
     let Some(Object::Veth(veth)) = objects.get_mut(&Key::Veth(false, EndpointId(11))) else { panic!("a veth") };
     veth.peer.as_mut().unwrap().ipv6 = Ipv6::Obedient;
     assert!(veth.to_string().contains("accepting router advertisements"), "{veth}");
+}
+
+#[test]
+fn further_tables_and_interfaces_have_stable_names() {
+    let names = KernelNames::default();
+
+    assert_eq!(
+        [names.client_table(), names.port_table(), names.egress_table(), names.lift()],
+        ["pontoon_services", "pontoon.ports", "pontoon.egress", "ptb3fa-lift"]
+    );
+    assert_eq!(["ptb3fah7", "ptb3fa7", "pt0000h7"].map(|name| names.is_host_link(name)), [true, false, false]);
+    assert_eq!(["br7", "br07", "br0", "vx7"].map(bridge_named), [Vni::new(7), None, None, None]);
+}
+
+#[test]
+fn a_drawn_id_has_eight_digits_of_base_62() {
+    let names = KernelNames::default();
+    let drawn = EndpointId::DRAWN;
+
+    for (id, name) in [(drawn.start, "vG0000000"), (drawn.start + 72, "vG000001A"), (drawn.end - 1, "vZzzzzzzz")] {
+        assert_eq!(names.port(false, EndpointId(id)), name);
+        assert_eq!(names.endpoint_of_port(false, name), Some(EndpointId(id)));
+    }
+}
+
+#[test]
+fn a_port_joins_the_configured_bridge_and_learns_only_on_an_overlay() {
+    let names = KernelNames { gateway: "other_gw".into(), ..KernelNames::default() };
+    let desired = desired(&small_state(), ME, &names, &facts());
+
+    for (is_egress, bridge, learning) in [(false, "br65537", true), (true, "other_gw", false)] {
+        let port = &veth_of(&desired, is_egress, 11).port;
+        assert_eq!((port.bridge.as_deref(), port.learning), (Some(bridge), learning));
+    }
+}
+
+#[test]
+fn only_a_local_endpoint_without_a_sandbox_is_offered_until_it_ends() {
+    let mut state = small_state();
+    endpoint_mut(&mut state, 12).placement = None;
+    let Endpoint { id, mac, .. } = state.endpoints[&EndpointId(12)];
+    let ending = |ids: &[EndpointId]| inputs_with(&state, (&facts(), &ContainerFacts::default()), ids);
+
+    assert_eq!(Vec::from_iter(want(&state).offers()), [(id, mac)]);
+    assert_eq!(Vec::from_iter(ending(&[]).offers()), [(id, mac)]);
+    for inputs in [ending(&[id]), ending(&[]).without_interfaces_of(&[id].into())] {
+        assert_eq!((inputs.offers().count(), inputs.index()), (0, LogIndex(7)));
+    }
+}
+
+#[test]
+fn a_stopped_container_of_another_node_keeps_its_entry_only_below_the_level_of_blocks() {
+    for (level, remote, has_entry) in [
+        (BLOCKS, EndpointState::Active, true),
+        (BLOCKS, EndpointState::Stopped, false),
+        (BLOCKS - 1, EndpointState::Stopped, true),
+    ] {
+        let mut state = small_state();
+        state.cluster.as_mut().unwrap().feature_level = level;
+        endpoint_mut(&mut state, 13).state = remote;
+
+        let key = Key::Neighbour(state.networks[&NetworkId(1)].vni, Transport::Plain, [10, 0, 1, 15].into());
+        assert_eq!(want(&state).objects.contains_key(&key), has_entry, "{level} {remote:?}");
+    }
+}
+
+#[test]
+fn place_and_family_decide_the_scope_and_the_description_of_a_table() {
+    for (place, family, scope, text) in [
+        (Place::Overlay, nft::Family::Inet, Scope::Node, "test table (0 elements)"),
+        (Place::Host, nft::Family::Inet, Scope::Egress, "inet test table (0 elements) on the host"),
+        (Place::Sandbox(Sandbox::host()), nft::Family::Ip, Scope::Services, "ip test table (0 elements) on the host"),
+    ] {
+        let table = Object::Table(Box::new(Table::without_rules(place, family, "test")));
+        assert_eq!((table.scope(), table.to_string()), (scope, text.into()));
+    }
+}
+
+#[test]
+fn the_guard_of_an_earlier_release_names_its_damage() {
+    assert_eq!(Guard { altered: Some("3 rules".into()), ..Guard::default() }.to_string(), "guard table (3 rules)");
+}
+
+#[test]
+fn the_rule_of_a_return_path_precedes_foreign_rules_but_leaves_the_first_priorities_free() {
+    for (foreign, expected) in [([0, 32_766], 50), ([50, 100], 49), ([5, 20], 4), ([4, 20], 19)] {
+        assert_eq!(ReturnPath::priority(foreign.into_iter()), expected, "{foreign:?}");
+    }
 }

@@ -48,3 +48,16 @@ fn a_vxlan_device_that_returns_to_its_bridge_gets_its_entries_again() {
     let kinds: Vec<Kind> = settle(&mut kernel, &desired).iter().map(|step| step.object().kind()).collect();
     assert_eq!(kinds, [Kind::Link, Kind::Fdb]);
 }
+
+#[test]
+fn a_peer_with_a_preshared_key_is_created_again() {
+    let desired = want(&encryption::encrypted(None));
+    let mut observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
+    for object in observed.objects.values_mut() {
+        if let Object::WireGuardPeer(peer) = object {
+            peer.preshared = peer.key == fixtures::tunnel(2).key;
+        }
+    }
+
+    contain(&texts(&plan(&desired, &observed)), &["remove peer AgIC", "create peer AgIC"]);
+}

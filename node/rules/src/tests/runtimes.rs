@@ -1,14 +1,19 @@
 //! The way out and the ports of the containers of podman and CNI.
 
+use pontoon_model::block::Block;
 use pontoon_model::object::HostRoute;
 use pontoon_model::owner::Runtime;
 
+use super::scopes::{pass, settled};
 use super::*;
 use crate::dataplane::egress::interfaces;
-use crate::dataplane::runtime_ports::{KEY, RuntimePorts};
+use crate::dataplane::nft;
+use crate::dataplane::object::Place;
+use crate::dataplane::runtime_ports::{KEY, RuntimePorts, has_table_at, is_written_by};
+use crate::features::services::Flow;
 
 /// Returns the row of a container whose sandbox and whose host on the gateway bridge have the number `host`.
-fn row(id: u64, network: &Network, host: u32, ports: &[&str]) -> Endpoint {
+pub(super) fn row(id: u64, network: &Network, host: u32, ports: &[&str]) -> Endpoint {
     Endpoint {
         state: EndpointState::Active,
         engine_id: Some(format!("e{id}")),
@@ -74,6 +79,13 @@ fn only_a_long_range_changes_the_rules() {
     assert_eq!(short.without_elements(), shifted.without_elements());
     assert_eq!([&short, &shifted, &long].map(|table| table.elements.len()), [6, 402, 2]);
     assert!(long.rules.contains("udp dport 10000-20000 dnat ip to 172.18.0.3"), "{}", long.rules);
+    assert_eq!(
+        ["0.0.0.0:1-128->1-128/udp", "0.0.0.0:1-129->1-129/udp"].map(|range| table(range).elements.len()),
+        [258, 2]
+    );
+
+    assert_eq!(keys_in(&short, "containers4"), ["6 80"]);
+    assert_eq!(keys_in(&short, "named4"), ["127.0.0.1 17 53", "127.0.0.1 17 54"]);
 }
 
 #[test]
@@ -83,12 +95,16 @@ fn a_port_without_its_family_has_a_note() {
 
     assert_eq!(notes(&["0.0.0.0:80->80/tcp", "[::]:80->80/tcp"]), "");
     assert!(notes(&["[::]:80->80/tcp"]).contains("needs IPv6"));
+    assert!(notes(&["0.0.0.0:81->80/tcp", "0.0.0.0:80->80/udp", "[::]:80->80/tcp"]).contains("needs IPv6"));
+
+    let internal = Endpoint { egress_host: None, ..row(2, &net, 2, &["[::]:80->80/tcp"]) };
+    assert_eq!(want(&state(vec![net], vec![internal])).notes, [""; 0]);
 }
 
 #[test]
 fn a_port_of_the_bridge_stays_isolated_without_the_table_for_frames() {
     let state = with_ports(&["0.0.0.0:80->80/tcp"]);
-    let is_isolated = |facts: HostFacts| interfaces(&state, &state.nodes[&ME], &facts)[0].isolated;
+    let is_isolated = |facts: HostFacts| veth_of(&want_with(&state, &facts), true, 2).port.isolated;
 
     assert!(!is_isolated(facts()));
     assert!(is_isolated(HostFacts { unguarded: Some("no module".into()), ..facts() }));
@@ -116,4 +132,108 @@ fn a_flow_is_stale_if_it_misses_the_container_of_its_port() {
         };
         assert_eq!([&present, &ended].map(is_stale), expected, "{called} to {reached}");
     }
+}
+
+#[test]
+fn a_subnet_in_use_stays_despite_a_foreign_route() {
+    let net = network(1, false, false);
+    let subnet = "172.18.0.0/16".parse().unwrap();
+    let routed = HostFacts { routes: vec![HostRoute { destination: subnet, device: "br-1".into() }], ..facts() };
+
+    let attached = state(vec![net.clone()], vec![row(2, &net, 2, &[]), endpoint(3, &net, 1, 3, Some(3))]);
+    assert_eq!(addresses(&attached, &routed), ["172.18.0.3", "fd00:1:2:3::3", "172.18.0.2"]);
+
+    let on_bridge = HostFacts { gateway_subnets: vec![subnet], ..routed };
+    assert_eq!(addresses(&with_ports(&["0.0.0.0:80->80/tcp"]), &on_bridge), ["172.18.0.2"]);
+}
+
+#[test]
+fn an_ipv6_port_gives_the_bridge_an_address_with_the_checksum_of_loopback() {
+    let net = network(1, true, false);
+    let mut state = state(vec![net.clone()], vec![row(2, &net, 2, &["[::]:80->80/tcp"])]);
+    state.nodes.insert(ME, node(1, &["fd00:1234:5678:7ffe::/64"]));
+
+    // The first five words add up to 0xffff, which is zero in one's complement.
+    let address = "fd00:1234:5678:7ffe:1a54::1/64".parse().unwrap();
+    assert!(want(&state).objects.contains_key(&Key::Address(Place::Host, "pontoon_gw".into(), address)));
+}
+
+#[test]
+fn only_a_node_with_a_runtime_and_without_docker_gets_the_tables_ahead() {
+    let is_ahead = |change: fn(&mut State, &mut Block, &mut HostFacts)| {
+        let mut state = with_ports(&[]);
+        let mut facts = facts();
+        let mut block = Block {
+            network: NetworkId(1),
+            node: ME,
+            reports: 0,
+            addresses: [].into(),
+            recalled: [].into(),
+            removed: None,
+            takeovers: Vec::new(),
+            without_engine: false,
+        };
+
+        change(&mut state, &mut block, &mut facts);
+        state.blocks.insert((block.network, ME), block);
+        want_with(&state, &facts).objects.contains_key(&KEY)
+    };
+
+    assert!(is_ahead(|_, _, _| {}));
+    assert!(!is_ahead(|state, _, _| add_engine_network(state)));
+    assert!(!is_ahead(|_, block, _| block.without_engine = true));
+    assert!(!is_ahead(|_, _, facts| facts.docker_user = true));
+    assert!(!is_ahead(|_, _, facts| facts.gateway_taken = true));
+}
+
+#[test]
+fn the_tables_of_ports_outlast_our_namespace_and_are_told_from_other_tables() {
+    let observed = Observed { objects: want(&with_ports(&["0.0.0.0:80->80/tcp"])).objects, ..Observed::default() };
+    let mut steps = texts(&plan(&Desired::default(), &observed));
+    steps.retain(|step| is_written_by(step));
+    contain(&steps, &["remove bridge isolation table", "remove inet port table"]);
+
+    assert!(has_table_at(&Place::Host, nft::Family::Inet));
+    assert!(!has_table_at(&Place::Host, nft::Family::Ip));
+    assert!(!has_table_at(&Place::Overlay, nft::Family::Inet));
+}
+
+#[test]
+fn other_rules_in_the_firewall_are_no_drift_at_the_first_and_the_last_port() {
+    let net = network(1, false, false);
+    let [none, one, other] = [None, Some("0.0.0.0:80->80/tcp"), Some("0.0.0.0:81->80/tcp")]
+        .map(|port| want(&state(vec![net.clone()], vec![row(2, &net, 2, port.as_slice())])));
+    let station = Key::Station(EndpointId(2));
+
+    for (before, after, lost, expected) in [
+        (&none, &one, &station, &["create station"][..]),
+        (&one, &none, &station, &["create station"]),
+        (&one, &other, &station, &["change firewall", "create station"]),
+        (&one, &one, &KEY, &["change firewall", "create inet port table"]),
+    ] {
+        let mut observed = Observed { objects: before.objects.clone(), ..Observed::default() };
+        damage(observed.objects.get_mut(&Key::Firewall).unwrap(), 0);
+        observed.objects.remove(lost);
+
+        let steps = plan(after, &observed);
+        let repairs = drift(&before.objects, &observed, &steps);
+        contain(&Vec::from_iter(repairs.iter().map(|(_, step)| step.to_string())), expected);
+    }
+}
+
+#[test]
+fn a_further_port_changes_the_table_once_and_takes_over_earlier_flows() {
+    let address = IpAddr::from([192, 0, 2, 1]);
+    let facts = HostFacts { addresses: vec![address.into()], ..facts() };
+    let ports = ["0.0.0.0:80->80/tcp", "0.0.0.0:53->53/udp"];
+    let [old, new] = [1, 2].map(|count| Inputs::of(&with_ports(&ports[..count]), ME, &KernelNames::default(), &facts));
+    let mut kernel = settled(&old);
+
+    let flows = pass(&mut kernel, &old, &new, []).flows.unwrap();
+    let untranslated = Flow { address, port: "53/udp".parse().unwrap(), backend: address };
+    assert_eq!(flows.places, [Place::Host, Place::Sandbox(sandbox(3))].into());
+    assert!(flows.has_other_target(&Place::Host, untranslated, 53));
+    assert_eq!([2, 3].map(|name| flows.translates_own_addresses(&Place::Sandbox(sandbox(name)))), [false, true]);
+
+    assert_eq!(pass(&mut kernel, &new, &new, []).steps, []);
 }

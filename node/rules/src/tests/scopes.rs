@@ -2,9 +2,11 @@
 
 use std::convert::Infallible;
 
+use super::link_objects::{Purpose, with_link};
 use super::*;
 use crate::dataplane::naming::vxlan_named;
-use crate::dataplane::object::{Neighbour, Scope};
+use crate::dataplane::nft;
+use crate::dataplane::object::{Neighbour, Place, ReturnPath, Scope};
 use crate::dataplane::observed::Support;
 use crate::reconcile::inputs::{Difference, Inputs, Plan, Sweep};
 use crate::reconcile::scope::{Entry, Mark};
@@ -27,6 +29,11 @@ pub(super) fn settled(inputs: &Inputs) -> Memory {
     let mut kernel = Memory::default();
     pass(&mut kernel, &Inputs::default(), inputs, [Mark::Everything]);
     kernel
+}
+
+/// Returns the objects and the extent with which a pass begins.
+pub(super) fn selected(old: &Inputs, new: &Inputs, mark: Mark) -> Desired {
+    *new.plan(old, [mark].into(), |desired| Err(Box::new(desired.clone()))).unwrap_err()
 }
 
 /// Returns the mark for the kernel's event about an object. `None`: the kernel sends no event.
@@ -166,4 +173,124 @@ fn a_change_of_most_endpoints_takes_a_listing_instead_of_lookups() {
         assert_eq!(plan.desired.extent.lookups().is_some(), has_lookups, "from {before} to {after} containers");
         assert_eq!(kernel.objects, settled(&new).objects);
     }
+}
+
+#[test]
+fn a_listing_needs_changes_of_more_than_128_endpoints_and_of_more_than_half() {
+    let net = network(1, false, true);
+
+    for (all, changed, has_lookups) in [(130, 128, true), (130, 129, false), (260, 130, true), (260, 131, false)] {
+        let endpoints = (0..all).map(|id| endpoint(id, &net, if id == 0 { 1 } else { 2 }, id, None)).collect();
+        let old = inputs(&state(vec![net.clone()], endpoints), false);
+        let new = old.clone().without_interfaces_of(&(0..changed).map(EndpointId).collect());
+
+        assert_eq!(selected(&old, &new, Mark::Host).extent.lookups().is_some(), has_lookups, "{changed} of {all}");
+    }
+}
+
+#[test]
+fn only_the_rules_for_an_unused_network_can_wait() {
+    let old = inputs(&small_state(), false);
+    let after = |state: &State, facts| Inputs::of(state, ME, &KernelNames::default(), &facts).change_since(&old);
+    let mut state = small_state();
+    assert_eq!(after(&state, facts()), Difference::None);
+
+    state.networks.insert(NetworkId(2), network(2, false, false));
+    assert_eq!(after(&state, facts()), Difference::IdleRules);
+    assert_eq!(after(&state, HostFacts { docker_user: true, ..facts() }), Difference::Objects);
+    assert_eq!(after(&state, HostFacts { inside: ["virbr0".into()].into(), ..facts() }), Difference::Objects);
+}
+
+#[test]
+fn a_marked_endpoint_brings_the_lookups_for_its_whole_container() {
+    let [first, second] = [1, 2].map(|id| network(id, false, false));
+    let endpoints = vec![endpoint(2, &first, 1, 2, None), endpoint(3, &second, 1, 2, Some(2))];
+    let inputs = inputs(&state(vec![first, second.clone()], endpoints), false);
+
+    let extent = selected(&inputs, &inputs, Mark::Endpoint(EndpointId(2))).extent;
+    let lookups = extent.lookups().unwrap();
+    assert!(lookups.contains(&Key::Bridge(BridgeUse::Overlay(second.vni))));
+    assert!(lookups.contains(&Key::Veth(true, EndpointId(2))), "an undesired interface may exist");
+    assert_eq!(Vec::from_iter(extent.stations.iter().map(|station| station.endpoint)), [EndpointId(3)]);
+
+    assert_eq!(selected(&inputs, &inputs, Mark::Listing).extent.stations, []);
+}
+
+#[test]
+fn a_pass_over_the_host_enters_only_containers_whose_mtu_is_too_small_for_ipv6() {
+    for (mtu, underlay_mtu, entered) in [(1280, 1280, 0), (1279, 1280, 1), (1280, 1279, 1)] {
+        let mut state = crowd(1);
+        state.networks.values_mut().for_each(|network| network.mtu = mtu);
+        let inputs = Inputs::of(&state, ME, &KernelNames::default(), &HostFacts { underlay_mtu, ..facts() });
+
+        assert_eq!(selected(&inputs, &inputs, Mark::Host).sandboxes.len(), entered, "{mtu} {underlay_mtu}");
+    }
+}
+
+#[test]
+fn a_pass_over_everything_seeks_old_service_tables_in_containers_but_not_behind_a_host_link() {
+    let inputs = inputs(&with_link(crowd(1), Purpose::Exposed), false);
+
+    assert_eq!(selected(&inputs, &inputs, Mark::Everything).extent.clients, [(sandbox(0), true)].into());
+}
+
+#[test]
+fn only_a_whole_client_is_observed_with_its_return_paths_and_all_elements() {
+    let path = Object::ReturnPath(ReturnPath { sandbox: sandbox(1), family: Family::V4, mark: 1, gateway: None });
+    assert_eq!(path.sandbox(), Some(&sandbox(1)));
+
+    for is_whole in [false, true] {
+        let mut desired = Desired::default();
+        desired.extent.clients.insert(sandbox(1), is_whole);
+        let mut observed = Observed::default();
+        observed.insert(path.clone());
+
+        assert_eq!(observed.within(&desired).objects.contains_key(&path.key()), is_whole);
+        assert_eq!(desired.extent.has_all_elements(&Key::Table(Place::Sandbox(sandbox(1)), nft::Family::Ip)), is_whole);
+    }
+}
+
+#[test]
+fn the_periodic_check_takes_32_containers_at_a_time() {
+    assert_eq!([0, 32, 33].map(|containers| Sweep::slices(&inputs(&crowd(containers), false))), [1, 1, 2]);
+
+    let inputs = inputs(&crowd(33), false);
+    let mut sweep = Sweep::default();
+    let mut first = vec![Mark::Host, Mark::Listing];
+    first.extend((1..=32).map(EndpointId).map(Mark::Endpoint));
+
+    assert_eq!(sweep.advance(&inputs), first);
+    assert_eq!(sweep.advance(&inputs), [Mark::Endpoint(EndpointId(33))]);
+    assert_eq!(sweep.advance(&inputs), first);
+}
+
+#[test]
+fn a_step_marks_its_dependent_objects_and_the_scopes_for_a_retry() {
+    let steps = plan(&want(&encryption::encrypted(None)), &Observed::default());
+    let network = Mark::Network(Vni::new(65_537).unwrap());
+
+    for (text, affected, containing) in [
+        ("create guard table", Some(Mark::Everything), &[Mark::Everything][..]),
+        ("create bridge pontoon_gw", Some(Mark::Everything), &[]),
+        ("create bridge br65537", Some(network), &[Mark::Listing, network]),
+        ("create VXLAN device vxe65537", Some(network), &[Mark::Listing, network]),
+        ("create address 172.18.0.1/16", Some(Mark::Everything), &[]),
+        ("create address 100.64.0.1/32", None, &[]),
+        ("create address 10.0.1.13/24", None, &[Mark::Endpoint(EndpointId(11))]),
+    ] {
+        let step = steps.iter().find(|step| step.to_string().starts_with(text)).unwrap();
+        assert_eq!((Mark::affected_by(step), &Mark::containing(step)[..]), (affected, containing), "{step}");
+    }
+}
+
+#[test]
+fn a_table_outside_our_namespace_widens_no_pass_unless_its_step_fails() {
+    let table = |place, family| Object::Table(Box::new(Table::without_rules(place, family, "test")));
+    for place in [Place::Host, Place::Sandbox(sandbox(1))] {
+        assert_eq!(Mark::affected_by(&Step::Create(table(place, nft::Family::Inet))), None);
+    }
+
+    let services = table(Place::Sandbox(sandbox(1)), nft::Family::Ip);
+    assert_eq!(Mark::containing(&Step::Create(services.clone())), [Mark::Clients]);
+    assert_eq!(Mark::containing(&Step::Remove(services)), [Mark::Everything], "the container is no client any more");
 }

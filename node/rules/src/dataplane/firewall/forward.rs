@@ -136,4 +136,32 @@ mod tests {
         assert_eq!(DOCKERS.rules(Passage::Links), both);
         assert_eq!(HostFilter { drops_input: false, ..ipv6 }.rules(Passage::Links), both);
     }
+
+    #[test]
+    fn each_rule_has_the_mark_and_only_the_accepts_of_links_come_last() {
+        let interfaces = DockerUser { gateway: "gw".into(), complete: true };
+
+        for (rule, text, is_last) in [
+            (ForwardRule::FilterOutbound, r#"iifname "gw" jump DOCKER-USER comment "ours""#, false),
+            (ForwardRule::FilterInbound, r#"oifname "gw" jump DOCKER-USER comment "ours""#, false),
+            (ForwardRule::AcceptOutbound, r#"iifname "gw" accept comment "ours""#, true),
+            (ForwardRule::AcceptInbound, r#"oifname "gw" accept comment "ours""#, true),
+        ] {
+            assert_eq!(rule.text(&interfaces, "ours"), text);
+            assert_eq!([Passage::Gateway, Passage::Links].map(|passage| rule.comes_last(passage)), [false, is_last]);
+        }
+    }
+
+    #[test]
+    fn our_accept_opens_no_ipv6_port_on_a_closed_host() {
+        for (has_docker_jump, drops_input, has_last_refusal, expected) in [
+            (true, true, false, PortClients::Ipv4),
+            (true, false, true, PortClients::Ipv4),
+            (true, false, false, PortClients::All),
+            (false, true, true, PortClients::All),
+        ] {
+            let filter = HostFilter { family: Family::Ip6, has_docker_jump, drops_input, ..DOCKERS };
+            assert_eq!(filter.port_clients(has_last_refusal), expected, "{filter:?}");
+        }
+    }
 }
