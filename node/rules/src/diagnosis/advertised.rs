@@ -170,4 +170,53 @@ mod tests {
             assert_eq!(calls.len(), usize::from(is_listed), "{address} {port}");
         }
     }
+
+    #[test]
+    fn only_a_public_listener_is_a_port_and_excuses_datagrams_to_itself() {
+        let socket = |own: &str, state| OwnSocket {
+            protocol: Protocol::Udp,
+            own: own.parse().unwrap(),
+            peer: "0.0.0.0:0".parse().unwrap(),
+            state,
+            queued: 0,
+        };
+        let sockets = [
+            socket("0.0.0.0:7946", SocketState::Listening),
+            socket("127.0.0.1:53", SocketState::Listening),
+            socket("172.18.0.2:40000", SocketState::Open),
+        ];
+        let flows = [("172.18.0.2", "7946/udp"), ("172.18.0.2", "53/udp"), ("172.18.0.3", "7946/udp")];
+        let unanswered = flows.map(|(address, port)| (address.parse().unwrap(), port.parse().unwrap())).into();
+        let facts = RouteFacts { sources: &[[172, 18, 0, 2].into()], sockets: &sockets, unanswered: &unanswered };
+
+        let found = sample(&small_state(), &HostFacts::default(), &[], facts);
+
+        assert_eq!(found.ports, ["7946/udp"]);
+        assert_eq!(Vec::from_iter(found.calls.iter().map(|call| (&*call.address, &*call.port))), flows[1..]);
+    }
+
+    #[test]
+    fn an_unanswered_call_names_the_other_container_with_that_address_and_port() {
+        let ask = |address: &str, port: &str| {
+            let server = DefaultRouteUse {
+                endpoints: vec![13],
+                addresses: vec!["172.18.0.2".into()],
+                ports: vec!["7000/tcp".into()],
+                calls: vec![],
+            };
+            let call = UnansweredCall { address: address.into(), port: port.into() };
+            // Each host has the same subnet, so the client can have the server's address.
+            let client = DefaultRouteUse { endpoints: vec![11], calls: vec![call; 2], ..server.clone() };
+            findings(&small_state(), &[client, server])
+        };
+        let evidence = "c11 on node1 calls 172.18.0.2 at port 7000/tcp, the address on the default route of c13 on \
+                        node2; that address is outside their network, and valid only on its own host";
+        let cure = "in the settings of the program in c13, set the advertised address to the name c13, or the \
+                    interface to eth1";
+
+        assert_eq!(ask("172.18.0.2", "7000/tcp"), [Finding::warning(Check::Routes, evidence, cure).about("c13")]);
+        assert!(ask("172.18.0.2", "")[0].evidence.contains("calls 172.18.0.2, the address"));
+        assert_eq!(ask("172.18.0.2", "80/tcp"), []);
+        assert_eq!(ask("172.18.0.3", "7000/tcp"), []);
+    }
 }

@@ -54,3 +54,21 @@ impl From<Outage> for v1::Outage {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_message_of_a_finding_has_all_fields() {
+        let message = v1::Finding::from(Finding::warning(Check::Clock, "late", "use NTP").about("node2"));
+
+        assert_eq!((message.check(), message.level()), (v1::Check::Clock, v1::Level::Warning));
+        assert_eq!([message.subject, message.evidence, message.cure], ["node2", "late", "use NTP"]);
+    }
+
+    #[test]
+    fn the_api_shows_a_recovered_host_as_another_node() {
+        assert_eq!(v1::Outage::from(Outage::Recovered), v1::Outage::OtherNode);
+    }
+}

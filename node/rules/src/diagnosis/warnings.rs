@@ -291,6 +291,7 @@ mod tests {
     fn each_code_has_a_short_title_an_evidence_and_a_cure() {
         for code in Code::ALL {
             let problem = Problem::from(code.of_text("a is full: b fails; free a; or move b"));
+            assert_eq!(problem.title, code.title());
             assert!(problem.title.len() <= 52 && !problem.title.contains([':', ';', '.']), "{}", problem.title);
             assert_eq!([&problem.evidence, &problem.cure], ["a is full: b fails", "free a; or move b"]);
             assert_eq!(problem.text(), "a is full: b fails; free a; or move b");
@@ -310,7 +311,8 @@ mod tests {
 
     #[test]
     fn one_fault_shows_as_one_warning() {
-        let days: [&[Code]; 6] = [
+        let days: [&[Code]; 7] = [
+            &[Code::ContainerUnconnected, Code::ContainerHidden],
             &[Code::NoLeader, Code::NoTable, Code::SyncFails, Code::WriteFails],
             &[Code::NodeDown, Code::VoterSilent, Code::FragileMajority],
             &[Code::NodeSilent, Code::VoterSilent, Code::FragileMajority],
@@ -347,5 +349,28 @@ mod tests {
         let expected = Code::ALL.iter().map(|code| format!("| `{}` | {} |", code.name(), code.title()));
 
         assert_eq!(Vec::from_iter(rows), Vec::from_iter(expected));
+    }
+
+    #[test]
+    fn a_backslash_outside_quotes_escapes_nothing() {
+        assert_eq!(
+            Code::HostSetup.of_text(r"no folder a\; create it"),
+            Code::HostSetup.with(r"no folder a\", "create it")
+        );
+    }
+
+    #[test]
+    fn egress_rules_that_may_not_hold_are_a_failure() {
+        let on = |node: &str, code: Code| Problem { node: node.to_owned(), ..code.with("open", "close it").into() };
+
+        for (problem, evidence) in [
+            (on("", Code::EgressUnfiltered), Some("open")),
+            (on("", Code::EgressFilter), Some("open")),
+            (on("h2", Code::EgressNames), Some("on node h2: open")),
+            (on("", Code::EgressTableFull), None),
+        ] {
+            let expected = evidence.map(|evidence| Finding::failure(Check::Status, evidence, "close it"));
+            assert_eq!(egress_failure(&[on("h3", Code::Clock), problem]), expected);
+        }
     }
 }

@@ -3,11 +3,15 @@
 use std::time::Duration;
 
 use pontoon_model::container::Health;
-use pontoon_model::id::{NetworkId, RaftId, ServiceId};
+use pontoon_model::id::{MovableId, NetworkId, RaftId, ServiceId};
+use pontoon_model::movable::MovableAddress;
 use pontoon_model::object::NodeState;
 use pontoon_model::policy::{Peers, PolicyMode, PolicyRule, Traffic};
+use pontoon_model::selector::Selector;
 use pontoon_model::state::ObjectKey;
+use pontoon_model::takeover::Takeover;
 use pontoon_model::time::Timestamp;
+use pontoon_model::workload::Workload;
 use pontoon_proto::v1::{ContainerRun, Event, EventFilter, Level};
 
 use super::scopes::crowd;
@@ -15,11 +19,13 @@ use super::services::add_service;
 use super::*;
 use crate::cluster::hosts::{Outage, Outages};
 use crate::containers::facts::ContainerFacts;
-use crate::diagnosis::events::{Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
+use crate::containers::table::DisplacedContainer;
+use crate::diagnosis::events::{self, Exit, Exits, PathResults, RepairCount, Situation, Tracker, has_failed, selects};
 
 const OTHER: NodeId = NodeId(2);
 const NEAR: EndpointId = EndpointId(2);
 const FAR: EndpointId = EndpointId(240);
+const NET: NetworkId = NetworkId(1);
 const SERVICE: ObjectKey = ObjectKey::VirtualService(NetworkId(1), ServiceId(1));
 
 /// A node with the service s1, whose backends are c2 on this node and c240 on another node.
@@ -100,6 +106,7 @@ fn a_container_has_an_event_for_each_change() {
     assert_eq!(scene.edit(FAR, |of| of.aliases.push("a".into())), "");
     let mut health = |health| scene.edit(FAR, |of| of.service.health = health);
     assert_eq!(health(Some(Health::Unhealthy)), "container unhealthy c240, backend out c240");
+    assert_eq!(health(Some(Health::Unhealthy)), "");
     assert_eq!(health(None), "container healthy c240, backend in c240");
     assert_eq!(scene.edit(FAR, |of| of.engine_id = Some("e".into())), "container stop c240, container start c240");
     assert_eq!(scene.edit(FAR, |of| of.name = "x".into()), "container rename x, backend out x");
@@ -144,7 +151,8 @@ fn a_container_that_replaces_one_on_a_dead_host_has_moved() {
 
     let started = add_successor(&mut scene);
     assert_eq!(scene.after(&[started]), "container start c240, container move c240, backend in c240");
-    assert!(scene.latest[1].text.contains("restart the clients"), "{:?}", scene.latest);
+    let change = "has 10.1.9.9 in place of 10.0.1.242 and fd00:1::f2: restart the clients";
+    assert!(scene.latest[1].text.contains(change), "{:?}", scene.latest);
 }
 
 #[test]
@@ -154,8 +162,10 @@ fn a_changed_service_moves_its_backends() {
     assert_eq!(scene.after(&[SERVICE]), "backend out c2");
     add_service(&mut scene.state, 1, &[NEAR.0]);
     assert_eq!(scene.after(&[SERVICE]), "backend in c2, backend out c240");
+    assert!(scene.latest[1].text.ends_with("the selector no longer matches"), "{:?}", scene.latest);
     scene.state.services.clear();
     assert_eq!(scene.after(&[SERVICE]), "service remove s1");
+    assert_eq!(scene.latest[0].network, "net1");
     add_service(&mut scene.state, 1, &[FAR.0]);
     assert_eq!(scene.after(&[SERVICE]), "service create s1, backend in c240");
 }
@@ -214,6 +224,7 @@ fn a_path_is_down_only_to_a_running_node_and_up_only_after_an_answer() {
     scene.paths[0].answered.insert(OTHER);
     assert_eq!(scene.after(&[]), "path up node2");
     assert_eq!(scene.edit_other(|node| node.path_mtus = [(ME, 1400)].into()), "path mtu node1");
+    assert_eq!(scene.edit_other(|node| node.path_mtus = [(ME, 1300)].into()), "path mtu node1");
     assert_eq!(scene.edit_other(|node| node.path_mtus.clear()), "path mtu node1");
 }
 
@@ -292,5 +303,146 @@ fn only_quick_restarts_are_a_loop_and_only_a_deserted_service_is_a_warning() {
 
         let warnings = exits.warnings(&scene.state, &scene.facts, exit(3).at).concat();
         assert!(warnings.starts_with(warning) && warnings.is_empty() == warning.is_empty(), "{warnings}");
+    }
+}
+
+#[test]
+fn only_a_namesake_on_a_living_host_replaces_a_container_of_a_dead_host() {
+    for (name, node) in [("new", ME), ("c2", NodeId(3)), ("c240", OTHER)] {
+        let mut scene = Scene::new(false);
+        scene.test_other(Some(Outage::HostDown));
+        add_successor(&mut scene);
+
+        let events = scene.edit(EndpointId(0), |of| *of = Endpoint { name: name.into(), node, ..of.clone() });
+
+        assert!(events.starts_with("container start") && !events.contains("move"), "{events}");
+    }
+}
+
+#[test]
+fn a_single_container_waits_and_then_serves() {
+    let mut scene = Scene::new(false);
+    scene.edit(FAR, |of| of.engine_id = Some("e".into()));
+
+    for (role, expected) in [
+        ("waiting 1 db", "container wait c240, backend out c240"),
+        ("serving 2 db", "container serve c240, backend in c240"),
+    ] {
+        let labels = [("pontoon.single".into(), "true".into()), ("role.pontoon".into(), role.into())].into();
+        scene.state.workloads.insert((NET, FAR), Workload::of(&scene.state.endpoints[&FAR], labels, false));
+        assert_eq!(scene.after(&[ObjectKey::Workload(NET, FAR)]), expected);
+    }
+}
+
+#[test]
+fn a_draft_that_gives_way_to_its_namesake_is_not_removed() {
+    let mut scene = Scene::new(false);
+    let draft = Network { name: "net1".into(), draft: true, ..network(2, false, false) };
+    let id = draft.id;
+
+    scene.state.networks.insert(id, draft);
+    assert_eq!(scene.after(&[ObjectKey::Network(id)]), "network create net1");
+    scene.state.networks.remove(&id);
+    assert_eq!(scene.after(&[ObjectKey::Network(id)]), "");
+}
+
+#[test]
+fn the_containers_of_a_removed_network_stop_under_its_name() {
+    let mut scene = Scene::new(false);
+    let all = Vec::from_iter(scene.state.objects());
+    scene.state = state(vec![], vec![]);
+
+    let expected = "network remove net1, container stop c1, container stop c2, container stop c240, service remove s1";
+    assert_eq!(scene.after(&all), expected);
+    assert!(scene.latest.iter().all(|event| event.network == "net1"), "{:?}", scene.latest);
+}
+
+#[test]
+fn a_broken_path_is_forgotten_with_its_node() {
+    let mut scene = Scene::new(false);
+    scene.paths[0].unreached.insert(NodeId(3));
+    assert_eq!(scene.after(&[]), "path down node3");
+    assert!(scene.tracker.has_broken_paths());
+
+    scene.state.nodes.remove(&NodeId(3));
+    assert_eq!(scene.after(&[ObjectKey::Node(NodeId(3))]), "node remove node3");
+    assert!(!scene.tracker.has_broken_paths());
+}
+
+#[test]
+fn an_object_without_events_is_not_tracked() {
+    assert_eq!([SERVICE, ObjectKey::Answer(ME, 1)].each_ref().map(events::is_tracked), [true, false]);
+}
+
+fn movable() -> MovableAddress {
+    MovableAddress {
+        id: MovableId(1),
+        network: NET,
+        name: "vip".into(),
+        selector: Selector::default(),
+        addresses: vec![[10, 0, 1, 99].into()],
+        declared: false,
+        created: Timestamp(0),
+    }
+}
+
+#[test]
+fn a_removed_movable_address_is_noticed_after_lost_changes() {
+    let mut scene = Scene::new(false);
+    scene.state.movables.insert((NET, MovableId(1)), movable());
+    assert_eq!(scene.after(&[ObjectKey::MovableAddress(NET, MovableId(1))]), "address create net1");
+
+    scene.state.movables.clear();
+    assert_eq!(scene.look(None), "gap skip node1, address remove net1");
+    assert_eq!(scene.latest[1].text, "network net1 no longer has the movable address 10.0.1.99");
+}
+
+#[test]
+fn an_observer_has_no_events_of_rules_and_movable_addresses() {
+    let mut scene = Scene::new(true);
+    let rule = PolicyRule::derived(NET, Peers::Host, Peers::Any, vec![Traffic::Icmp]);
+    scene.state.rules.insert((NET, rule.id), rule);
+    scene.state.movables.insert((NET, MovableId(1)), movable());
+
+    assert_eq!(scene.look(None), "gap skip node1");
+}
+
+#[test]
+fn an_event_of_a_task_has_the_names_for_the_filters() {
+    let state = &crowd(2);
+    let address = IpAddr::from([10, 0, 1, 99]);
+    let takeover = Takeover {
+        network: NET,
+        address,
+        round: 1,
+        node: ME,
+        from: OTHER,
+        container: "db".into(),
+        mac: None,
+        origin: None,
+    };
+    let displaced = DisplacedContainer { id: "id".into(), name: "db".into(), addresses: vec![address], mac: [0; 6] };
+    let of_holder = |has_taken| events::of_holder(state, &movable(), &state.endpoints[&NEAR], has_taken);
+
+    // The names are the peer, the network, the container and the addresses.
+    for (event, kind, names) in [
+        (of_holder(true), "address take", ["", "net1", "c2", ""]),
+        (of_holder(false), "address release", ["", "net1", "c2", ""]),
+        (events::of_takeover(state, &takeover), "address takeover", ["node2", "net1", "db", "10.0.1.99"]),
+        (
+            events::of_displacement(state, ME, &state.networks[&NET], &displaced),
+            "address lost",
+            ["", "net1", "db", "10.0.1.99"],
+        ),
+        (events::of_route(state, ME, OTHER, Some(NodeId(3))), "path relay", ["node2", "", "", ""]),
+        (events::of_route(state, ME, OTHER, None), "path direct", ["node2", "", "", ""]),
+        (Some(events::of_reconnection("node1", "net1", "db")), "container reconnect", ["", "net1", "db", ""]),
+        (Some(events::of_disk("node1", Some("1 MB is free".into()))), "disk full", [""; 4]),
+        (Some(events::of_disk("node1", None)), "disk free", [""; 4]),
+    ] {
+        let event = event.unwrap();
+
+        assert_eq!([format!("{} {}", event.r#type, event.action), event.node], [kind, "node1"]);
+        assert_eq!([event.peer, event.network, event.container, event.addresses.concat()], names, "{kind}");
     }
 }

@@ -119,3 +119,66 @@ fn is_neighbour(own: IpAddr, peer: IpAddr) -> bool {
     let prefix = if own.is_ipv4() { NEIGHBOUR_PREFIX_V4 } else { NEIGHBOUR_PREFIX_V6 };
     ipnet::IpNet::new(own, prefix).is_ok_and(|subnet| subnet.contains(&peer))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::SocketState::{Closed, Listening, Open};
+    use super::*;
+    use crate::fixtures::small_state;
+
+    fn socket(own: &str, peer: &str, state: SocketState) -> OwnSocket {
+        OwnSocket { protocol: Protocol::Tcp, own: own.parse().unwrap(), peer: peer.parse().unwrap(), state, queued: 0 }
+    }
+
+    /// Returns the sums of a container in 10.0.1.0/24 that has `-p 8080:80`, and a listener on port 50000.
+    fn sums(sockets: &[OwnSocket]) -> Vec<SocketCount> {
+        let state = small_state();
+        let ports = vec!["0.0.0.0:8080->80/tcp".into()];
+        let endpoint = Endpoint { ports, ..state.endpoints[&EndpointId(11)].clone() };
+
+        count(&state, &[endpoint], &[sockets, &[socket("10.0.1.13:50000", "0.0.0.0:0", Listening)]].concat())
+    }
+
+    #[test]
+    fn a_socket_counts_on_the_network_or_behind_a_published_port() {
+        for (own, peer, expected) in [
+            ("10.0.1.13:50000", "10.0.1.9:700", "from 10.0.1.9 50000/tcp"),
+            ("[::ffff:10.0.1.13]:80", "[::ffff:10.0.1.9]:40000", "from 10.0.1.9 80/tcp"),
+            // Without a listener, the ports tell the server from the client.
+            ("10.0.1.13:32767", "10.0.1.9:32768", "from 10.0.1.9 32767/tcp"),
+            ("10.0.1.13:32768", "10.0.1.9:32768", "to 10.0.1.9 32768/tcp"),
+            ("10.0.1.13:700", "10.0.1.9:2049", "to 10.0.1.9 2049/tcp"),
+            ("10.0.1.13:40000", "10.0.1.13:80", ""),
+            ("10.0.1.13:40000", "203.0.113.1:80", ""),
+            // These sockets are on a bridge of Docker.
+            ("172.18.0.2:80", "203.0.113.1:40000", "from 203.0.113.1 80/tcp"),
+            ("172.18.0.2:81", "203.0.113.1:40000", ""),
+            ("172.18.0.2:80", "172.18.0.3:40000", ""),
+        ] {
+            let line =
+                |sum: &SocketCount| format!("{} {} {}", if sum.inbound { "from" } else { "to" }, sum.peer, sum.port);
+            assert_eq!(String::from_iter(sums(&[socket(own, peer, Open)]).iter().map(line)), expected, "{own} {peer}");
+        }
+    }
+
+    #[test]
+    fn only_the_first_ten_outside_clients_keep_their_addresses() {
+        let outsider = |host| socket("10.0.1.13:80", &format!("203.0.113.{host}:40000"), Open);
+        let mut sockets =
+            Vec::from([Open, Closed, Closed].map(|state| socket("10.0.1.13:80", "10.0.1.9:40000", state)));
+        sockets.extend((1..=13).map(outsider));
+        let sum = |peer: &str, open, closed| SocketCount {
+            endpoint: 11,
+            inbound: true,
+            peer: peer.into(),
+            port: "80/tcp".into(),
+            open,
+            closed,
+        };
+
+        let found = sums(&sockets);
+
+        assert_eq!(found[..3], [sum("", 3, 0), sum("10.0.1.9", 1, 2), sum("203.0.113.1", 1, 0)]);
+        assert_eq!(found[11..], [sum("203.0.113.10", 1, 0)]);
+    }
+}

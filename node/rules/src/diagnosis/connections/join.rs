@@ -230,3 +230,118 @@ struct Shared {
     /// Running containers behind the address.
     servers: Vec<Talker>,
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::command::CreateEndpoint;
+    use pontoon_model::fixtures::world::{World, ip};
+    use pontoon_model::id::ServiceId;
+    use pontoon_model::selector::{Selector, Term};
+    use pontoon_proto::v1::PolicyDrop;
+
+    use super::*;
+
+    /// Returns a cluster with the containers app, db1 and db2 at 10.0.0.11 to 10.0.0.13. The service db at 10.0.0.100
+    /// has the backends db1 and db2.
+    fn cluster() -> State {
+        let (mut world, web) = World::with_network();
+        for (name, node) in [("app", 1), ("db1", 2), ("db2", 3)] {
+            let addresses = vec![[10, 0, 0, 10 + node].into()];
+            world.endpoint(CreateEndpoint { addresses, ..world.container(&web, node, name) });
+        }
+
+        let service = VirtualService {
+            id: ServiceId(1),
+            network: web.id,
+            name: "db".into(),
+            selector: Selector(vec![Term::Name("db1".into()), Term::Name("db2".into())]),
+            addresses: vec![ip("10.0.0.100")],
+            sticky: false,
+            declared: false,
+            published: vec![],
+            drained: vec![],
+            created: world.now,
+            former_addresses: vec![],
+        };
+        world.state.services.insert((web.id, service.id), service);
+        world.state
+    }
+
+    /// Joins sums of sockets: container, peer, open and closed connections. Only app is a client.
+    fn rows(sums: &[(&str, &str, u64, u64)], refusals: Vec<ListDropsResponse>) -> Vec<Connection> {
+        let state = cluster();
+        let id = |name: &str| state.endpoints.values().find(|endpoint| endpoint.name == name).unwrap().id.0;
+        let counts = sums.iter().map(|&(name, peer, open, closed)| SocketCount {
+            endpoint: id(name),
+            inbound: name != "app",
+            peer: peer.into(),
+            port: "80/tcp".into(),
+            open,
+            closed,
+        });
+        let groups = ["db1", "db2"].map(|name| (id(name), "shop/db".to_owned())).into();
+        let sample = ConnectionSample { counts: counts.collect(), groups, refusals, default_routes: vec![] };
+
+        join(&state, &ContainerFacts::default(), &[sample])
+    }
+
+    /// Returns the fields of a talker that are not empty.
+    fn words(talker: Option<&Talker>) -> String {
+        let Talker { kind, name, node_name, group, address } = talker.unwrap();
+        Vec::from_iter(format!("{kind} {name} {node_name} {group} {address}").split_whitespace()).join(" ")
+    }
+
+    #[test]
+    fn a_connection_counts_once_and_has_the_names_of_both_ends() {
+        let app = "container app n1";
+        let db1 = "container db1 n2 shop/db";
+        let db = "service db shop/db";
+        let served = ("db1", "10.0.0.11", 2, 1);
+
+        // Each expected row has the client, the server, the service, and the open and closed connections.
+        for (sums, expected) in [
+            (vec![("app", "10.0.0.12", 3, 4), served], vec![(app, db1, "", 3, 5)]),
+            (vec![("db1", "203.0.113.1", 1, 0)], vec![("outside outside 203.0.113.1", db1, "", 1, 0)]),
+            (vec![("app", "10.0.0.99", 1, 0)], vec![(app, "other 10.0.0.99", "", 1, 0)]),
+            (vec![("app", "10.0.0.99", 0, 1)], vec![]),
+            // A service has a row only for the calls that no backend has counted.
+            (vec![("app", "10.0.0.100", 2, 0), served], vec![(app, db1, "db", 2, 1)]),
+            (vec![("app", "10.0.0.100", 5, 0), served], vec![(app, db, "db", 3, 0), (app, db1, "db", 2, 1)]),
+            (vec![("app", "10.0.0.100", 0, 4)], vec![(app, db, "db", 0, 4)]),
+        ] {
+            let found = rows(&sums, vec![]);
+
+            assert_eq!(found.len(), expected.len(), "{sums:?}: {found:?}");
+            for (row, expected) in found.iter().zip(expected) {
+                let from = words(row.from.as_ref());
+                let to = words(row.to.as_ref());
+                assert_eq!((&*from, &*to, &*row.service, row.open, row.closed), expected, "{sums:?}");
+                assert_eq!([&row.network, &row.port], ["web", "80/tcp"]);
+            }
+        }
+    }
+
+    #[test]
+    fn the_refusals_of_both_hosts_are_one_row() {
+        let party = |name: &str, node: &str| Party { name: name.into(), node_name: node.into(), ..Party::default() };
+
+        for (from, mode, client, audited) in [
+            (party("db2", "n3"), PolicyMode::Audit, "container db2 n3 shop/db", true),
+            (party("gone", "n3"), PolicyMode::Enforce, "container gone n3", false),
+            (party("outside", ""), PolicyMode::Enforce, "outside outside", false),
+            (party("02:42:0a:00:00:63", ""), PolicyMode::Enforce, "other 02:42:0a:00:00:63", false),
+        ] {
+            let drop = PolicyDrop { from: Some(from), to: Some(party("app", "n1")), ..PolicyDrop::default() };
+            let list = |packets| ListDropsResponse {
+                network_name: "web".into(),
+                mode: mode.into(),
+                drops: vec![PolicyDrop { packets, ..drop.clone() }],
+                ..ListDropsResponse::default()
+            };
+
+            let [row]: [Connection; 1] = rows(&[], vec![list(7), list(5)]).try_into().unwrap();
+
+            assert_eq!((&*words(row.from.as_ref()), row.refused, row.audited), (client, 7, audited));
+        }
+    }
+}

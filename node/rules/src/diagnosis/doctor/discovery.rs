@@ -215,4 +215,15 @@ mod tests {
             }
         }
     }
+
+    #[test]
+    fn a_mount_in_a_cluster_without_discovery_is_a_warning() {
+        let survey = survey(None, vec![mount(false, SOCKET, Some(SOCKET))]);
+
+        let [found]: [Finding; 1] = mounts_without_view(&survey, &state(&[]), None).try_into().unwrap();
+
+        assert_eq!((found.level, &*found.subject), (Warning, "proxy"));
+        assert!(found.cure.contains("--discover PREFIX"), "{found:?}");
+        assert_eq!(mounts_without_view(&survey, &state(&["a."]), None), [], "the node has not read its engine");
+    }
 }

@@ -224,3 +224,37 @@ pub fn clear_packets(tunnels: &TunnelTest) -> Finding {
                 address a stranger uses";
     Finding::warning(Check::Encryption, evidence, cure)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::diagnosis::doctor::Severity;
+    use crate::fixtures::{ME, small_state};
+
+    #[test]
+    fn nat_decides_the_port_to_open_and_excuses_a_relay_only_at_both_ends() {
+        let other = NodeId(2);
+
+        for (behind_nat, cure_if_silent, level_if_relayed) in [
+            ([false, false], "allow UDP port 51871 on node2 and 51871 on this host", Severity::Warning),
+            ([true, false], "allow UDP port 51871 on node2, and the other", Severity::Warning),
+            ([false, true], "allow UDP port 51871 on this host", Severity::Warning),
+            ([true, true], "both nodes are behind NAT", Severity::Ok),
+        ] {
+            let mut state = small_state();
+            for ((node, behind_nat), number) in state.nodes.values_mut().zip(behind_nat).zip(1..) {
+                node.behind_nat = behind_nat;
+                node.tunnel = Some(pontoon_model::fixtures::tunnel(number));
+            }
+            let cluster = state.cluster.as_mut().unwrap();
+            cluster.encryption = Encryption::Wanted;
+            let relays = [((cluster.rotations.slots().sending, other), NodeId(3))].into();
+            let relayed = TunnelTest { answered: [other].into(), relays, ..TunnelTest::default() };
+
+            let cure = tunnel(&state, ME, other, &TunnelTest::default()).unwrap().cure;
+
+            assert!(cure.starts_with(cure_if_silent), "{cure}");
+            assert_eq!(tunnel(&state, ME, other, &relayed).unwrap().level, level_if_relayed, "{behind_nat:?}");
+        }
+    }
+}

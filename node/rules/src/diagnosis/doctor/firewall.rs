@@ -234,6 +234,7 @@ mod tests {
             let chains: Vec<_> = chains.iter().map(|(chain, is_input)| ((*chain).to_owned(), *is_input)).collect();
             let advice = HostFirewall::of(&chains).translate(&format!("run {} here", open_port("udp", 4789)), family);
             assert_eq!(advice, format!("run {command} here"));
+            assert_eq!(HostFirewall::of(&chains).open_udp(4789, family), command);
         }
     }
 
@@ -243,6 +244,7 @@ mod tests {
             ("ip filter FORWARD", false, "iptables -I FORWARD -i gw -j ACCEPT; iptables -I FORWARD -o gw"),
             ("ip filter FORWARD", true, "iptables-nft -I FORWARD"),
             ("ip6 filter FORWARD", false, "ip6tables -I FORWARD"),
+            ("ip6 filter FORWARD", true, "ip6tables-nft -I FORWARD"),
             ("ip mangle FORWARD", false, "iptables -t mangle -I FORWARD"),
             ("inet filter FORWARD", false, "nft insert rule inet filter FORWARD iifname '\"gw\"' accept;"),
             ("inet a;b forward", false, "use the program"),
@@ -254,6 +256,7 @@ mod tests {
 
         let cure = open_forwarding("ip filter FORWARD", "gw", false);
         assert!(HostFirewall::is_needed_for(&cure));
+        assert!(!HostFirewall::is_needed_for("systemctl restart docker"));
         assert_eq!(HostFirewall::Ufw.translate(&cure, Family::V4), "ufw route allow in on gw");
     }
 

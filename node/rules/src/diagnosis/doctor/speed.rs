@@ -222,4 +222,22 @@ mod tests {
         assert!(found.iter().all(|finding| finding.cure.is_empty()), "{found:?}");
         assert!(found.iter().any(|finding| finding.evidence.ends_with("ethtool -K eth0 tx-tcp-segmentation on")));
     }
+
+    #[test]
+    fn the_cure_for_an_idle_fast_card_fits_the_obstacle() {
+        let narrow = [([192, 168, 140, 202].into(), Err(CardObstacle::Narrow(1400)))].into();
+
+        for (peers, evidence, cure) in [
+            (Ok(narrow), "not in use for node2: the route has only MTU 1400", ""),
+            (Err(CardObstacle::Unused), "not in use: no network", ""),
+            (Err(CardObstacle::Missing), "no such interface", "name the card"),
+            (Err(CardObstacle::Ipsec), "IPsec", "remove that cause"),
+        ] {
+            let report = CardReport { peers, sent: 0, received: 0 };
+            let [found]: [Finding; 1] = fast_card("eth0", &report, &crate::fixtures::small_state()).try_into().unwrap();
+
+            assert!(found.evidence.contains(evidence) && found.cure.starts_with(cure), "{found:?}");
+            assert_eq!(found.cure.is_empty(), cure.is_empty(), "{found:?}");
+        }
+    }
 }

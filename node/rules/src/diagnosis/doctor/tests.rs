@@ -2,6 +2,8 @@
 
 mod address;
 mod advice;
+mod ports;
+mod site;
 mod vxlan;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -101,6 +103,7 @@ fn majorities() {
     let cases = [
         (1, 0, 1, Severity::Ok, "the only voter must", "none may fail"),
         (2, 0, 1, Severity::Ok, "the only voter must", "none may fail"),
+        (2, 0, 2, Severity::Warning, "2 of 2 voters must", "none may fail"),
         (3, 0, 1, Severity::Warning, "the only voter must", "none may fail"),
         (3, 0, 3, Severity::Ok, "2 of 3 voters must", "1 more may fail"),
         (3, 3, 3, Severity::Warning, "2 of 3 voters must", "none may fail"),
@@ -153,6 +156,8 @@ fn clocks() {
         (-500, Severity::Ok, "node2"),
         (501, Severity::Warning, "0.5 s ahead of this host's"),
         (-61_300, Severity::Warning, "61.3 s behind this host's"),
+        (43_199_999, Severity::Warning, "43199.9 s ahead"),
+        (43_200_000, Severity::Failure, "43200.0 s ahead"),
         (i64::MAX, Severity::Failure, "rejects the other's certificate"),
     ];
     let state = state();
@@ -200,6 +205,9 @@ fn engines() {
     for (look, used, level, words) in cases {
         reports(&engine("/run/docker.sock", look.as_ref(), used), level, "", &[words]);
     }
+
+    let hung = EngineSurvey::Silent { why: "no answer within 5 s".into(), socket: true, program: None };
+    assert!(engine("/run/docker.sock", Some(&hung), true).cure.ends_with("systemctl restart docker"));
 }
 
 #[test]
@@ -388,6 +396,12 @@ fn the_chain_that_the_backend_iptables_has_left_closed_is_named() {
 
     reports_only(&ask(&[]), Severity::Warning, name, &["no rule names docker_gwbridge"]);
     assert_eq!(ask(&[DOCKER_GATEWAY]), []);
+
+    let chains = vec![Chain { name: name.into(), gateways: vec![] }];
+    let mut with_legacy = HostSurvey { chains, legacy_filter: Some(vec![]), ..HostSurvey::default() };
+    assert_eq!(abandoned_chain(&with_legacy), None, "Docker has never used the chain");
+    with_legacy.facts.docker_user = true;
+    assert!(abandoned_chain(&with_legacy).unwrap().cure.contains("iptables-nft -I FORWARD"));
 }
 
 #[test]
@@ -419,7 +433,7 @@ fn mtus() {
     state.nodes.get_mut(&OTHER).unwrap().state = NodeState::Down;
     reports_only(&ask(&state, 1500), Severity::Ok, "", &["0 other nodes"]);
     state.cluster.as_mut().unwrap().underlay = Family::V6;
-    reports_only(&ask(&state, 1500), Severity::Failure, "net7", &["70 bytes"]);
+    reports_only(&ask(&state, 1500), Severity::Failure, "net7", &["plus 70 bytes"]);
 }
 
 #[test]

@@ -66,3 +66,35 @@ impl Run {
 fn list(addresses: &[IpAddr]) -> String {
     Vec::from_iter(addresses.iter().map(IpAddr::to_string)).join(" and ")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn run(network: &str, node: u64, name: &str) -> Run {
+        Run { network: network.into(), node: NodeId(node), name: name.into(), addresses: [].into(), is_on_draft: false }
+    }
+
+    #[test]
+    fn each_namesake_is_a_predecessor_once_and_the_own_node_comes_first() {
+        let mut ended = EndedRuns::default();
+        for (network, node, name) in [("a", 1, "db"), ("a", 1, "db"), ("a", 2, "db"), ("b", 1, "db"), ("a", 1, "web")] {
+            ended.add(run(network, node, name));
+        }
+        ended.add(Run { is_on_draft: true, ..run("a", 3, "db") });
+
+        let predecessors = std::iter::from_fn(|| ended.take_predecessor(&run("a", 1, "db")));
+
+        assert_eq!(Vec::from_iter(predecessors.take(3).map(|old| old.node.0)), [1, 2]);
+    }
+
+    #[test]
+    fn only_the_latest_512_stops_are_remembered() {
+        let mut ended = EndedRuns::default();
+        for number in 0..513 {
+            ended.add(run("a", 1, &format!("c{number}")));
+        }
+
+        assert_eq!(["c0", "c1"].map(|name| ended.take_predecessor(&run("a", 1, name)).is_some()), [false, true]);
+    }
+}

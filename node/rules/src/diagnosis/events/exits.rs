@@ -122,3 +122,49 @@ fn is_deserted(state: &State, facts: &ContainerFacts, name: &str) -> bool {
 
     !name.is_empty() && backends.all(|backend| backend.state == BackendState::Stopped)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns three failures of the container c, and the event of the last failure.
+    fn three_ends(status: &str, is_restarted: bool, gap_ms: u64) -> (Exits, Option<Event>) {
+        let run = ContainerRun {
+            name: "c".into(),
+            status: status.into(),
+            exit_code: 3,
+            restarts: is_restarted.into(),
+            ..ContainerRun::default()
+        };
+        let exit = |at| Exit { run: run.clone(), service: "db".into(), is_failure: true, at: Timestamp(at) };
+
+        let mut exits = Exits::default();
+        let [.., last] = [0, gap_ms, 2 * gap_ms].map(|at| exits.add("id", exit(at), "node1"));
+        (exits, last)
+    }
+
+    fn warnings_at(exits: &Exits, now_ms: u64) -> usize {
+        exits.warnings(&State::default(), &ContainerFacts::default(), Timestamp(now_ms)).len()
+    }
+
+    #[test]
+    fn a_loop_needs_automatic_restarts_within_90_seconds() {
+        let event = three_ends("restarting", true, 89_999).1.unwrap();
+
+        assert_eq!(event.text, "container c on node1 is in a restart loop (exit code 3)");
+        assert_eq!([event.node, event.container], ["node1", "c"]);
+        assert_eq!(three_ends("restarting", true, 90_000).1, None);
+        assert_eq!(three_ends("running", false, 1000).1, None);
+    }
+
+    #[test]
+    fn a_start_ends_a_failure_and_90_quiet_seconds_end_a_loop() {
+        for (status, before, after) in [("exited", [1, 1], 0), ("restarting", [1, 0], 1)] {
+            let (mut exits, _) = three_ends(status, true, 0);
+            assert_eq!([89_999, 90_000].map(|now| warnings_at(&exits, now)), before, "{status}");
+
+            exits.note_start("id");
+            assert_eq!(warnings_at(&exits, 0), after, "{status}");
+        }
+    }
+}

@@ -92,8 +92,12 @@ fn to_peer(mut state: State, has_leader: bool, outage: Option<Outage>, answers: 
         Some(false) => Replies { unreached: [PEER].into(), ..Replies::default() },
         None => Replies::default(),
     };
-    let measured =
-        Measurements { relays: BTreeMap::new(), plain: replies(), tunnels: replies(), mtus: [(PEER, 1500)].into() };
+    let measured = Measurements {
+        relays: [(PEER, NodeId(4))].into(),
+        plain: replies(),
+        tunnels: replies(),
+        mtus: [(PEER, 1500)].into(),
+    };
     own(&Reach { place, members: none, missing: none, outages }, &measured).try_into().unwrap()
 }
 
@@ -165,4 +169,43 @@ fn the_doctor_names_the_worst_paths() {
          1400, from node2 to node1; the path from node2 to node3 is broken; run pontoon doctor on node2; pontoon \
          status lists the broken paths"
     );
+}
+
+#[test]
+fn a_round_has_32_peers_with_a_shared_network_16_silent_peers_and_16_of_all() {
+    let state = cluster(200, (101..=164).chain([1]));
+    let round = |number| turn(&state, ME, &ids(2..=200), &ids(169..=200), number);
+
+    assert_eq!(round(0), ids((101..=132).chain(169..=184).chain(2..=17)));
+    assert_eq!(round(1), ids((133..=164).chain(185..=200).chain(18..=33)));
+    assert!(round(usize::MAX).is_superset(&ids(133..=164)), "the last round is odd too");
+}
+
+#[test]
+fn a_shared_network_has_containers_here_and_on_another_node() {
+    for (nodes, is_shared) in [(vec![1], false), (vec![2, 3], false), (vec![1, 2], true)] {
+        assert_eq!(shares_network(&cluster(3, nodes.clone()), ME), is_shared, "{nodes:?}");
+    }
+}
+
+#[test]
+fn the_measurements_keep_plain_paths_and_tunnels_apart() {
+    let times = BTreeMap::from([(PEER, Duration::from_millis(1))]);
+    let mut table = PathTable::default();
+    for _ in 0..2 {
+        table.plain.note(&[PEER].into(), &times);
+        table.tunnels.note(&[PEER].into(), &BTreeMap::new());
+    }
+
+    let Measurements { plain, tunnels, .. } = Measurements::from(&table);
+
+    assert_eq!((plain.times, plain.unreached), (times, ids([])));
+    assert_eq!((tunnels.times, tunnels.unreached), (BTreeMap::new(), ids([2])));
+}
+
+#[test]
+fn only_a_working_tunnel_shows_its_relay() {
+    for (answers, relays) in [(true, [0, 4]), (false, [0, 0])] {
+        assert_eq!(to_peer(small_state(), true, None, Some(answers)).map(|path| path.relay), relays);
+    }
 }

@@ -1,5 +1,8 @@
 //! Tests of the verdict and the cures for given answers.
 
+use std::time::Duration;
+
+use pontoon_model::health::ReplicationStall;
 use pontoon_model::id::{ClusterId, NodeId};
 use pontoon_model::log_index::LogIndex;
 use pontoon_model::state::State;
@@ -150,4 +153,66 @@ fn with_a_majority_a_lost_node_is_removed_or_replaced() {
     assert!(case.warning(3).unwrap().ends_with("run pontoon node rm node3 --force"));
     case.outages.insert(NodeId(3), Outage::DataLost);
     assert!(case.warning(3).unwrap().contains("pontoon join TOKEN --replace node3"));
+}
+
+#[test]
+fn a_host_that_a_recovery_has_left_out_must_join_again() {
+    let case = Case::new(3, 3).without(&[1], Outage::Recovered);
+
+    let found = verdict(&case.reach(), &WELL);
+
+    assert!(found.evidence.starts_with("node1 has recovered the cluster without this host"), "{found:?}");
+    assert!(found.cure.starts_with("run pontoon token create on node1, and then its join command here"), "{found:?}");
+}
+
+#[test]
+fn a_stalled_replica_is_a_failure_unless_a_leader_reaches_it() {
+    let case = Case::new(3, 3);
+    let failure = "this node receives no entries from a leader, and rejects changes";
+
+    for (unheard, leader, expected) in
+        [(true, case.leader, failure), (false, None, failure), (false, case.leader, "all 3 nodes are ready")]
+    {
+        let stall = ReplicationStall { applied: LogIndex(1), committed: LogIndex(2), since: Duration::ZERO, unheard };
+        let place = ClusterView { leader, standstill: Some(&stall), ..case.reach().place };
+        assert_eq!(verdict(&Reach { place, ..case.reach() }, &WELL).evidence, expected);
+    }
+}
+
+#[test]
+fn without_a_leader_a_missing_voter_is_down_unless_it_is_this_node_or_outdated() {
+    let missing = [1, 2, 3].map(RaftId).into();
+    let case = Case { missing, leader: None, ..Case::new(5, 3).with_state(4, NodeState::Down) };
+    let older = [RaftId(3)].into();
+    let mut reach = case.reach();
+    reach.place.older = &older;
+
+    let down = case.state.nodes.values().filter(|node| reach.is_down(node));
+
+    assert_eq!(Vec::from_iter(down.map(|node| node.id.0)), [1, 4]);
+}
+
+#[test]
+fn a_missing_or_outdated_voter_makes_three_nodes_fragile() {
+    let case = Case::new(3, 3);
+    let well = case.reach();
+    let third = [RaftId(3)].into();
+
+    assert!(Reach { missing: &third, ..well }.is_fragile());
+    assert!(Reach { place: ClusterView { older: &third, ..well.place }, ..well }.is_fragile());
+    assert!(!well.is_fragile());
+    assert!(!Case::new(1, 1).reach().is_fragile());
+}
+
+#[test]
+fn the_doctor_omits_the_paths_to_a_dead_host_and_names_the_lost_voter() {
+    let quorum = |cure| Finding::failure(Check::Quorum, "no majority", cure);
+    let all = vec![quorum("wait"), Finding::failure(Check::Vxlan, "silent", "open the port").about("node1")];
+    let mut found = all.clone();
+
+    Case::new(2, 1).reach().advise(&mut found);
+    assert_eq!(found, all);
+
+    Case::new(2, 1).without(&[1], Outage::HostDown).reach().advise(&mut found);
+    assert_eq!(found, [quorum("bring back node1; if node1 is lost for good, run pontoon recover on node2")]);
 }

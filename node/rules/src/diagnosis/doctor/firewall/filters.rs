@@ -177,4 +177,53 @@ mod tests {
             assert_eq!(filters.zone(interface, [10, second, 0, 1].into()), Some(zone));
         }
     }
+
+    fn managed_by(tool: HostFirewall) -> Filters {
+        Filters { tool, ..Filters::default() }
+    }
+
+    #[test]
+    fn the_first_host_gets_a_command_for_each_closed_port() {
+        let address = "192.0.2.1/24".parse().unwrap();
+        let underlay = HostAddress { address, interface: "eth0".into(), up: true, bridge: false };
+        let ports = ["7300/tcp", "4789/udp"].map(|port| port.parse().unwrap());
+        let ufw = managed_by(HostFirewall::Ufw);
+
+        let cure = ufw.before_join(&ports, &underlay).unwrap().cure;
+
+        assert_eq!(cure, "open the ports: ufw allow 7300/tcp && ufw allow 4789/udp");
+        assert_eq!(ufw.before_join(&[], &underlay), None);
+    }
+
+    #[test]
+    fn a_link_is_opened_with_the_tool_of_the_host() {
+        let closed = ["ip filter INPUT", "inet site in"].map(String::from);
+        let in_each_chain = "iptables -I INPUT -i h1 -j ACCEPT && nft insert rule inet site in iifname '\"h1\"' accept";
+        let trusted = "firewall-cmd --permanent --zone trusted --add-interface h1 && firewall-cmd --reload";
+
+        for (tool, command) in [
+            (HostFirewall::Nftables(closed.to_vec()), in_each_chain),
+            (HostFirewall::Ufw, "ufw allow in on h1"),
+            (HostFirewall::Firewalld, trusted),
+        ] {
+            let filters = managed_by(tool);
+            assert_eq!(filters.for_allow_in("h1", &closed).unwrap().cure, format!("open the interface: {command}"));
+            assert_eq!(filters.for_allow_in("h1", &[]), None);
+        }
+    }
+
+    #[test]
+    fn routed_clients_need_a_policy_only_under_firewalld() {
+        let subnets = ["10.0.1.0/24", "fd00::/64"].map(|subnet| subnet.parse().unwrap());
+        let chains = vec!["inet firewalld filter_FWD_policy_h2".into()];
+        let firewalld = Filters { chains, ..managed_by(HostFirewall::Firewalld) };
+
+        let cure = firewalld.for_route_for("h1", &subnets).unwrap().cure;
+
+        assert!(cure.starts_with("add the policy: firewall-cmd --permanent --new-policy h1 && "), "{cure}");
+        assert!(cure.contains(" family=ipv4 destination address=10.0.1.0/24 accept"), "{cure}");
+        assert!(cure.contains(" family=ipv6 destination address=fd00::/64 accept"), "{cure}");
+        assert_eq!(firewalld.for_route_for("h2", &subnets), None);
+        assert_eq!(managed_by(HostFirewall::Ufw).for_route_for("h1", &subnets), None);
+    }
 }

@@ -182,3 +182,138 @@ fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand>
     // `prepend` skips a rule if the denial has the same conditions. `allow` then replaces the denial.
     Some(if is_denied { prepend.and(allow) } else { allow })
 }
+
+#[cfg(test)]
+mod tests {
+    use pontoon_model::port::Protocol;
+
+    use super::*;
+    use crate::diagnosis::trace::Hook::{Forward, Input, Output, Postrouting, Prerouting};
+    use crate::diagnosis::trace::Spot;
+
+    /// A host link under the default names.
+    const LINK: &str = "ptb3fah1";
+
+    /// Returns a request from 192.0.2.1 to port 80 of 192.0.2.2, which a rule has dropped.
+    fn request(hook: Hook, incoming: &str, outgoing: &str) -> Dropped {
+        let headers = Headers {
+            source: "192.0.2.1:61024".parse().unwrap(),
+            destination: "192.0.2.2:80".parse().unwrap(),
+            protocol: Some(Protocol::Tcp),
+            incoming: incoming.into(),
+            outgoing: outgoing.into(),
+        };
+        let spot = Spot { hook, is_reply: false, is_wrapped: false };
+        Dropped { spot, headers, chain: None, handle: Some(1), packets: 1 }
+    }
+
+    fn reply(hook: Hook, incoming: &str, outgoing: &str) -> Dropped {
+        let mut dropped = request(hook, incoming, outgoing);
+        dropped.spot.is_reply = true;
+        std::mem::swap(&mut dropped.headers.source, &mut dropped.headers.destination);
+        dropped
+    }
+
+    fn inbound() -> Dropped {
+        request(Input, "eth0", "")
+    }
+
+    fn commands(tool: HostFirewall, chain: Option<&str>, dropped: Dropped) -> String {
+        let chains = ["ip filter INPUT", "ip mangle INPUT", "ip t INPUT", "inet firewalld filter_FWD_policy_pontoon"];
+        let filters = Filters { tool, chains: chains.map(String::from).into(), ..Filters::default() };
+        let opening = filters.opening(&Dropped { chain: chain.map(String::from), ..dropped }, &KernelNames::default());
+
+        Vec::from_iter(opening.into_iter().map(String::from)).join("; ")
+    }
+
+    #[test]
+    fn a_rule_accepts_only_packets_like_the_probe() {
+        for (dropped, rule) in [
+            (inbound(), "-I INPUT -p tcp --dport 80"),
+            (request(Input, "lo", ""), "-I INPUT -i lo"),
+            (request(Output, "", "lo"), "-I OUTPUT -o lo"),
+            (request(Input, LINK, ""), "-I INPUT -i ptb3fah1 -p tcp --dport 80"),
+            (request(Postrouting, LINK, "eth0"), "-t mangle -I POSTROUTING -p tcp --dport 80"),
+            (reply(Input, "eth0", ""), "-I INPUT -p tcp --sport 80 -m conntrack --ctstate ESTABLISHED,RELATED"),
+            (reply(Prerouting, "eth0", ""), "-t raw -I PREROUTING -s 192.0.2.2 -p tcp --sport 80"),
+            (reply(Output, "", "eth0"), "-I OUTPUT -p tcp --sport 80"),
+            (reply(Forward, "eth0", "docker0"), "-I FORWARD -o docker0 -m conntrack --ctstate ESTABLISHED,RELATED"),
+        ] {
+            assert_eq!(commands(HostFirewall::Iptables, None, dropped), format!("iptables-legacy {rule} -j ACCEPT"));
+        }
+    }
+
+    #[test]
+    fn forwarding_is_opened_in_both_directions_at_the_interface_towards_the_containers() {
+        for (incoming, outgoing, there, back) in [
+            (LINK, "eth0", "-i ptb3fah1", "-o ptb3fah1"),
+            ("pontoon_gw", "eth0", "-i pontoon_gw", "-o pontoon_gw"),
+            ("docker0", "eth0", "-i docker0", "-o docker0"),
+            ("eth0", "docker0", "-o docker0", "-i docker0"),
+            ("docker0", LINK, "-o ptb3fah1", "-i ptb3fah1"),
+        ] {
+            let expected = format!(
+                "iptables-legacy -I FORWARD {there} -p tcp --dport 80 -j ACCEPT; \
+                 iptables-legacy -I FORWARD {back} -m conntrack --ctstate ESTABLISHED,RELATED -j ACCEPT"
+            );
+            assert_eq!(commands(HostFirewall::Iptables, None, request(Forward, incoming, outgoing)), expected);
+        }
+    }
+
+    #[test]
+    fn a_chain_outside_the_rules_of_ufw_and_firewalld_is_opened_directly() {
+        for (chain, handle, command) in [
+            ("ip filter INPUT", Some(1), "iptables -I INPUT -p tcp --dport 80 -j ACCEPT"),
+            ("ip filter ufw-before-input", Some(1), "iptables -I ufw-before-input -p tcp --dport 80 -j ACCEPT"),
+            ("ip mangle INPUT", None, "iptables -t mangle -I INPUT -p tcp --dport 80 -j ACCEPT"),
+            ("ip raw input", None, "nft insert rule ip raw input tcp dport 80 accept"),
+            ("ip t INPUT", None, "nft insert rule ip t INPUT tcp dport 80 accept"),
+            ("inet filter input", None, "nft insert rule inet filter input tcp dport 80 accept"),
+            ("inet a;b input", None, ""),
+        ] {
+            for tool in [HostFirewall::Ufw, HostFirewall::Firewalld] {
+                assert_eq!(commands(tool, Some(chain), Dropped { handle, ..inbound() }), command);
+            }
+        }
+    }
+
+    #[test]
+    fn ufw_opens_its_defaults_and_overrides_a_denial() {
+        let ufw = |chain, dropped| commands(HostFirewall::Ufw, Some(&format!("ip filter {chain}")), dropped);
+        let port = "to any port 80 proto tcp";
+        let wrapped_reply = Dropped { spot: Spot { hook: Input, is_reply: true, is_wrapped: true }, ..inbound() };
+
+        for (chain, dropped, start) in [
+            ("INPUT", inbound(), "ufw allow"),
+            ("INPUT", wrapped_reply, "ufw allow"),
+            ("OUTPUT", request(Output, "", "eth0"), "ufw allow out"),
+            ("FORWARD", request(Forward, "eth0", LINK), "ufw route allow out on ptb3fah1"),
+        ] {
+            assert_eq!(ufw(chain, Dropped { handle: None, ..dropped }), format!("{start} {port}"));
+        }
+        assert_eq!(ufw("ufw-user-input", inbound()), format!("ufw prepend allow {port} && ufw allow {port}"));
+    }
+
+    #[test]
+    fn firewalld_gets_a_rich_rule_where_an_open_port_is_not_enough() {
+        let rich = |condition: &str| format!("--add-rich-rule 'rule priority=-32768 family=ipv4 {condition} accept'");
+        let port = "port port=80 protocol=tcp";
+        let forwarded = |address| format!("--policy pontoon {}", rich(&format!("{address} {port}")));
+        let mut ping = inbound();
+        ping.headers.protocol = None;
+
+        for (chain, dropped, change) in [
+            ("IN_public", inbound(), "--add-port=80/tcp".to_owned()),
+            ("IN_public", request(Input, LINK, ""), "--zone trusted --add-interface ptb3fah1".to_owned()),
+            ("IN_public", ping, rich("protocol value=icmp")),
+            ("IN_public_deny", inbound(), rich(port)),
+            ("IN_public_pre", request(Input, LINK, ""), rich(port)),
+            ("IN_policy_site_deny", inbound(), format!("--policy site {}", rich(port))),
+            ("FORWARD", request(Forward, LINK, "eth0"), forwarded("source address=192.0.2.1")),
+            ("FORWARD", request(Forward, "eth0", LINK), forwarded("destination address=192.0.2.2")),
+        ] {
+            let found = commands(HostFirewall::Firewalld, Some(&format!("inet firewalld filter_{chain}")), dropped);
+            assert_eq!(found, format!("firewall-cmd --permanent {change} && firewall-cmd --reload"));
+        }
+    }
+}

@@ -1,8 +1,11 @@
 //! Tests of unanswered VXLAN probes.
 
+use pontoon_proto::v1::CureCommand;
+
 use super::address::host;
 use super::*;
 use crate::dataplane::probe;
+use crate::diagnosis::trace::Loss;
 
 #[test]
 fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
@@ -51,6 +54,10 @@ fn a_silent_data_address_is_named_with_the_command_that_cures_it() {
     state.nodes.get_mut(&ME).unwrap().routes = vec![private];
     let cure = &ask(&state, &[2])[0].cure;
     assert!(cure.contains("--tunnel-addr 192.168.140.201") && !cure.contains("node move"), "{cure}");
+
+    let public = HostRoute { destination: "192.168.140.0/24".parse().unwrap(), device: "eth0".into() };
+    state.nodes.get_mut(&ME).unwrap().routes.push(public);
+    assert_eq!(ask(&state, &[2])[0].cure, "pontoon node move --data-addr 192.168.140.201");
 }
 
 #[test]
@@ -71,4 +78,31 @@ fn down_and_voter_only_nodes_are_not_probed() {
     network.vni = probe::vni(&state, ME).unwrap();
     state.networks.insert(network.id, network);
     assert_eq!((targets(&state), probe::vni(&state, ME)), (vec![], None));
+}
+
+#[test]
+fn lost_tcp_probes_point_to_the_card_with_the_data_address() {
+    let known = host(&[("10.9.0.1/24", "eth1", true, false), ("192.168.140.201/24", "eth0", true, false)]);
+    let ask = |losing: BTreeSet<NodeId>| at(&state(), &[1], |place| damaged_tcp(place, &losing, &known));
+
+    let found = ask([OTHER].into()).unwrap();
+
+    reports(&found, Severity::Failure, "", &["do not reach node2", "eth0 probably damages"]);
+    assert!(found.cure.contains("ethtool -K eth0 tx-checksum-ip-generic off"), "{found:?}");
+    assert_eq!(ask(BTreeSet::new()), None);
+}
+
+#[test]
+fn a_trace_without_a_command_replaces_only_the_advice_for_a_firewall() {
+    let command = CureCommand { node_name: "node2".into(), line: "ufw allow 4789/udp".into() };
+
+    for (before, command, after) in [
+        ("move the node", Some(command), "on node2: ufw allow 4789/udp"),
+        ("move the node", None, "move the node"),
+        (UNTRACKED, None, "check the router"),
+    ] {
+        let mut finding = Finding::failure(Check::Vxlan, "silent", before);
+        with_losses(&mut finding, &[Loss { evidence: "lost".into(), cure: "check the router".into(), command }]);
+        assert_eq!(finding, Finding::failure(Check::Vxlan, "silent; lost", after));
+    }
 }
