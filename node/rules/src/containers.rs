@@ -35,3 +35,6 @@ pub mod table;
 pub mod takeover;
 pub mod volumes;
 pub mod workloads;
+
+#[cfg(test)]
+mod tests;

@@ -189,6 +189,22 @@ mod tests {
     }
 
     #[test]
+    fn a_gap_in_the_ports_or_in_the_targets_ends_a_range() {
+        let texts = requested(&[("::1", 80, 90, 1, "tcp"), ("::1", 81, 92, 1, "tcp"), ("::1", 83, 93, 1, "tcp")]);
+
+        assert_eq!(texts.unwrap(), ["[::1]:80->90/tcp", "[::1]:81->92/tcp", "[::1]:83->93/tcp"]);
+    }
+
+    #[test]
+    fn a_range_leads_to_its_targets_with_its_protocol() {
+        let ports = EnginePorts::parse("0.0.0.0:80-81->90-91/udp").unwrap();
+        let leads_to = |port: &str| ports.leads_to(port.parse().unwrap());
+
+        assert_eq!(Vec::from_iter(ports.target_ports()), [(Protocol::Udp, 90), (Protocol::Udp, 91)]);
+        assert_eq!(["91/udp", "91/tcp", "81/udp"].map(leads_to), [true, false, false]);
+    }
+
+    #[test]
     fn a_port_that_cannot_work_is_refused() {
         for port in [("", 0, 1, 1, "tcp"), ("", 65535, 1, 2, "tcp"), ("", 1, 1, 1, "sctp"), ("host", 1, 1, 1, "tcp")] {
             assert_eq!(requested(&[port]), Err(Reason::InvalidPort), "{port:?}");

@@ -11,7 +11,7 @@ use pontoon_model::workload::Workload;
 use proptest::prelude::*;
 
 use super::rival::ROLE_LABEL;
-use super::{Roles, Round, add_role, waits, warnings};
+use super::{Rival, Roles, Round, add_role, waiting_for, waits, warnings};
 use crate::cluster::hosts::{Outage, Outages};
 use crate::containers::details::{ContainerDetails, Details};
 use crate::containers::facts::RunningContainer;
@@ -406,7 +406,11 @@ fn a_copy_waits_for_the_container_of_an_older_daemon() {
     hosts.start(2);
 
     assert_eq!(hosts.serving(), [1]);
-    assert!(hosts.warnings(2).contains("a pontoond is too old"), "{}", hosts.warnings(2));
+    assert!(hosts.warnings(2).contains("db on node1 wait: a pontoond is too old"), "{}", hosts.warnings(2));
+
+    hosts.choose(2);
+    hosts.round(2);
+    assert!(hosts.hosts[&2].roles.serves("db"), "a choice does not wait for the older daemon");
 }
 
 #[test]
@@ -466,6 +470,183 @@ fn sockets_and_the_time_zone_are_no_data() {
     ] {
         assert_eq!(volumes::may_have_data(kind, source), expected, "{source}");
     }
+}
+
+#[test]
+fn the_warning_about_data_names_a_dead_host_if_only_one_copy_answers() {
+    for (count, expected) in [(2, "different data once node2 is back;"), (3, "different data;")] {
+        let mut hosts = Hosts::new(count);
+        for id in 1..=count {
+            hosts.create_with(id, "db", labels(&[(volumes::DATA_LABEL, "shop/db")]));
+            hosts.share_rows(id);
+        }
+
+        let warning = String::from_iter(volumes::warnings(&hosts.view(1), &[NodeId(2)].into()));
+        assert!(warning.contains(expected), "{warning}");
+    }
+}
+
+impl Hosts {
+    /// Returns hosts of which the second serves, and the first waits.
+    fn with_standby(count: u64) -> Self {
+        let mut hosts = Self::new(count);
+        hosts.start(2);
+        hosts.start(1);
+        hosts
+    }
+
+    /// Starts a labelled container outside the service.
+    fn start_cache(&mut self, id: u64) {
+        self.create_with(id, "cache", labels(&[("pontoon.single", "true")]));
+        self.settle();
+    }
+
+    /// Runs a round, and returns the role in the host's first row.
+    fn next_role(&mut self, id: u64) -> &str {
+        self.round(id);
+        &self.own_rows(id)[0].workload.as_ref().unwrap().labels[ROLE_LABEL]
+    }
+}
+
+#[test]
+fn the_older_host_wins_a_race_and_serves_once_the_loser_waits() {
+    let mut hosts = Hosts::new(2);
+    assert!(hosts.hosts[&1].roles.is_empty());
+    hosts.create(1, "db");
+    hosts.create(2, "db");
+
+    for (id, role, expected) in [
+        (1, "new 0 shop/db", [true, true, true, false]),
+        (2, "waiting 0 shop/db", [false, false, true, false]),
+        (1, "serving 1 shop/db", [false, false, false, true]),
+    ] {
+        assert_eq!(hosts.next_role(id), role);
+        let roles = &hosts.hosts[&id].roles;
+        assert_eq!([roles.has_new(), roles.is_undecided(), roles.needs_answers(), roles.serves("db")], expected);
+        assert!(!roles.is_empty());
+    }
+}
+
+#[test]
+fn a_container_that_has_waited_loses_a_race_with_a_new_container() {
+    let mut hosts = Hosts::with_standby(2);
+    hosts.remove(2, "db");
+    assert_eq!(hosts.next_role(1), "candidate 1 shop/db");
+
+    hosts.create(2, "db");
+    assert_eq!(hosts.next_role(1), "waiting 1 shop/db");
+}
+
+#[test]
+fn a_stopped_container_takes_no_vacant_role() {
+    let mut hosts = Hosts::with_standby(2);
+    hosts.own_rows(1)[0].endpoint.state = EndpointState::Stopped;
+    hosts.remove(2, "db");
+
+    assert_eq!(hosts.next_role(1), "waiting 1 shop/db");
+}
+
+#[test]
+fn a_copy_waits_for_a_silent_holder_whose_row_is_gone() {
+    let mut hosts = Hosts::with_standby(3);
+    hosts.own_rows(2).clear();
+    hosts.share_rows(2);
+    hosts.host(2).outage = Some(Outage::HostDown);
+    hosts.start_cache(3);
+
+    let expected = "container db on node1 waits (pontoon.single), because the host of its rival has not confirmed";
+    assert!(hosts.warnings(1).starts_with(expected), "{}", hosts.warnings(1));
+}
+
+#[test]
+fn the_warning_after_a_boot_names_the_missing_answer_and_skips_a_dead_host() {
+    let mut hosts = Hosts::with_standby(2);
+    hosts.host(1).outage = Some(Outage::HostDown);
+    hosts.boot(2);
+
+    assert_eq!(
+        hosts.warnings(2),
+        "container db on node2 waits (pontoon.single), because a host that may have taken over has not answered; \
+         start the other hosts and their pontoond; if this container has the right data, run pontoon choose db on node2"
+    );
+}
+
+#[test]
+fn a_holder_keeps_asking_the_host_that_has_missed_the_takeover_until_it_loses_the_role() {
+    let mut hosts = Hosts::after_takeover(1, 2);
+    let roles = &hosts.hosts[&2].roles;
+    assert!(roles.needs_answers());
+    assert_eq!(roles.nodes_to_ask(&hosts.view(2), NodeId(2)), [NodeId(1)].into());
+    assert_eq!(Vec::from_iter(roles.excused_by("db")), [NodeId(1)]);
+    assert_eq!(roles.uninformed(), [(NodeId(1), [NETWORK].into())].into());
+
+    hosts.boot(1);
+    hosts.choose(1);
+    hosts.round(2);
+    assert_eq!(hosts.hosts[&2].roles.uninformed(), BTreeMap::new());
+}
+
+#[test]
+fn the_file_of_roles_has_the_present_networks_and_no_holder_after_a_choice() {
+    let mut hosts = Hosts::with_standby(2);
+    hosts.choose(1);
+    hosts.own_rows(1)[0].endpoint.network = NetworkId(7);
+    hosts.change(1, Roles::follow);
+
+    let role = serde_json::json!({"phase": "confirming", "generation": 4, "group": "shop/db"});
+    let expected = serde_json::json!({"role": role, "id": "c2", "networks": [7], "excused": [], "holder": null});
+    assert_eq!(serde_json::to_value(&hosts.hosts[&1].roles).unwrap()["containers"]["db"], expected);
+}
+
+#[test]
+fn the_rows_restore_all_holders_as_after_a_boot() {
+    let mut hosts = Hosts::new(1);
+    hosts.start(1);
+    hosts.start_cache(1);
+
+    let mut recovered = Roles::default();
+    recovered.start_in("next");
+    recovered.recover(&hosts.table(1));
+    hosts.host(1).roles.start_in("next");
+    assert_eq!(recovered, hosts.hosts[&1].roles);
+}
+
+#[test]
+fn a_user_means_a_container_by_its_name_or_its_service() {
+    let mut hosts = Hosts::new(1);
+    hosts.create(1, "a");
+    hosts.create(1, "b");
+    hosts.start_cache(1);
+
+    for (wanted, names) in [("a", &["a"][..]), ("db", &["a", "b"]), ("shop/db", &["a", "b"]), ("shop", &[])] {
+        assert_eq!(hosts.hosts[&1].roles.called(wanted), names, "{wanted}");
+    }
+}
+
+#[test]
+fn only_the_labelled_rivals_of_a_holder_wait_for_it() {
+    let mut hosts = Hosts::new(2);
+    hosts.start(1);
+    hosts.create(1, "copy");
+    hosts.create_with(2, "db", of_service(&[]));
+    hosts.start_cache(2);
+
+    let view = hosts.view(1);
+    let [db, copy, unlabelled, cache] = [1, 2, 3, 4].map(|id| &view.endpoints[&EndpointId(id)]);
+    assert_eq!(Vec::from_iter(waiting_for(&view, db)), [copy]);
+    assert_eq!(waiting_for(&view, cache).count(), 0);
+    assert_eq!(Rival::of(&view, unlabelled), None);
+}
+
+#[test]
+fn a_reported_role_follows_the_group_of_its_container() {
+    let reported = Hosts::with_standby(2).own_rows(2)[0].workload.clone();
+    let mut needed = labels(&[("pontoon.single", "true")]);
+    let labels = Arc::new(ContainerLabels { effective: needed.clone(), inherited: Vec::new() });
+    let container = RunningContainer { name: "renamed".into(), labels, ..Default::default() };
+
+    add_role(&mut needed, &container, reported.as_ref());
+    assert_eq!(needed[ROLE_LABEL], "serving 1 renamed");
 }
 
 proptest! {

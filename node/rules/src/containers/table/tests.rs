@@ -2,7 +2,10 @@
 
 mod attached;
 mod drafts;
+mod follow;
 mod former;
+mod requests;
+mod rows;
 mod runtime;
 mod takeovers;
 
@@ -14,8 +17,9 @@ use pontoon_model::command::{Command, ConfigureNetwork, CreateEndpoint, CreateNe
 use pontoon_model::discovery::{LabelPrefixes, ListedContainer};
 use pontoon_model::fixtures::world::{World, ip, named, report, with_subnets};
 use pontoon_model::fixtures::{admission, unchanged};
+use pontoon_model::host_link::ReportPorts;
 use pontoon_model::id::Mac;
-use pontoon_model::object::{Family, Sandbox};
+use pontoon_model::object::{EngineContainer, Family, Sandbox};
 use pontoon_model::report::ReportContainers;
 
 use super::*;
@@ -34,12 +38,16 @@ struct Site {
 
 impl Site {
     fn new(hosts: u8, subnet: &str) -> Self {
+        Self::with_network(hosts, with_subnets("app", &[subnet]))
+    }
+
+    fn with_network(hosts: u8, wanted: CreateNetwork) -> Self {
         let mut world = World::founded();
         (2..=hosts).for_each(|n| drop(world.ok(Command::AdmitNode(admission(n)))));
         let nodes: Vec<NodeId> = world.state.nodes.keys().copied().collect();
         nodes.iter().for_each(|node| drop(world.ok(Command::ReportNode(report(*node)))));
 
-        let network = world.network(with_subnets("app", &[subnet]));
+        let network = world.network(wanted);
         let tables = vec![Table::default(); nodes.len()];
         let mut site = Self { world, network, nodes, tables, steps: 0, has_absent_hosts: false };
 
@@ -57,9 +65,13 @@ impl Site {
     }
 
     fn step(&mut self, host: usize, event: Event) -> Answer {
+        self.try_step(host, event).unwrap()
+    }
+
+    fn try_step(&mut self, host: usize, event: Event) -> Result<Answer, Rejection> {
         self.steps += 1;
         let context = self.context(host, &self.world.state);
-        self.tables[host].step(context, self.network.id, event).unwrap()
+        self.tables[host].step(context, self.network.id, event)
     }
 
     fn next_report(&mut self, host: usize) -> Option<ReportContainers> {
@@ -144,7 +156,90 @@ impl Site {
     }
 }
 
+/// Single steps of the first host.
+impl Site {
+    fn holding(&self) -> &Holding {
+        &self.tables[0].holdings[&self.network.id]
+    }
+
+    fn row(&self, endpoint: &Endpoint) -> &Row {
+        self.holding().row(endpoint.id).unwrap()
+    }
+
+    /// Returns the names in the rows, the oldest first.
+    fn names(&self) -> Vec<&str> {
+        self.holding().rows().map(|row| &*row.endpoint.name).collect()
+    }
+
+    fn offer(&mut self, request: Request) -> IpAddr {
+        let Answer::Address(address) = self.step(0, Event::Requested(request)) else { panic!("no address") };
+        address
+    }
+
+    fn start(&mut self, engine_id: &str, mac: Option<Mac>) -> Result<Endpoint, Rejection> {
+        let start = Start { engine_id: engine_id.into(), addresses: vec![self.offer(ANY)], mac };
+        let Answer::Endpoint(endpoint) = self.try_step(0, Event::Started(start))? else { panic!("no endpoint") };
+        Ok(*endpoint)
+    }
+
+    fn identify(&mut self, engine_id: &str, id: &str, name: &str) {
+        let names = ContainerNames { id: id.into(), name: name.into(), aliases: Vec::new() };
+        self.step(0, Event::Identified(engine_id.into(), names));
+    }
+
+    fn set_containers(&mut self, containers: Vec<EngineContainer>) {
+        let copy = EngineNetwork { network: self.network.id, node: self.nodes[0], id: "copy".into(), containers };
+        self.step(0, Event::Copied(copy, BTreeSet::new()));
+    }
+
+    /// Declares the host link with one open port.
+    fn link(&mut self, random: u64, port: &str) -> Result<(), Rejection> {
+        let open = [port.parse().unwrap()].into();
+        let ports = ReportPorts {
+            network: self.network.id,
+            node: self.nodes[0],
+            ifname: "link".into(),
+            open,
+            taken: [].into(),
+        };
+        let context = Context { random, ..self.context(0, &self.world.state) };
+        self.tables[0].declare_link(context, ports)
+    }
+
+    /// Returns a takeover by the second host.
+    fn takeover(&self, address: &str) -> Takeover {
+        Takeover {
+            network: self.network.id,
+            address: ip(address),
+            round: 1,
+            node: self.nodes[1],
+            from: self.nodes[0],
+            container: String::new(),
+            mac: None,
+            origin: None,
+        }
+    }
+
+    fn learn(&mut self, takeover: Takeover) {
+        let context = self.context(0, &self.world.state);
+        self.tables[0].learn(context, &[takeover]);
+    }
+}
+
 const ANY: Request = Request { family: Family::V4, address: None, name: None, is_last_resort: false };
+
+fn named_request(name: &str) -> Request {
+    Request { name: Some(name.into()), ..ANY }
+}
+
+fn chosen(address: &str) -> Request {
+    Request { address: Some(ip(address)), ..ANY }
+}
+
+/// Returns the container of [`Site::run`] as its engine lists it.
+fn listed(name: &str) -> EngineContainer {
+    EngineContainer { id: format!("id-{name}"), name: name.into(), fixed: false }
+}
 
 fn pair() -> Site {
     Site::new(2, "10.0.0.0/24")
@@ -226,7 +321,7 @@ fn the_address_that_has_been_free_longest_comes_first_but_not_at_once() {
 #[test]
 fn a_reused_address_has_a_new_mac_while_a_host_may_know_its_last_holder() {
     for has_absent_hosts in [false, true] {
-        let mut site = Site { has_absent_hosts, ..pair() };
+        let mut site = Site { has_absent_hosts, ..Site::new(2, "10.0.0.0/29") };
         let old = site.fill(0).remove(0);
         site.remove(0, &old);
         site.wait(5);

@@ -230,3 +230,39 @@ fn a_row_stores_its_owner_only_if_each_node_can_keep_it() {
         assert_eq!(state.endpoints[&started.id].owner(), Owner::Engine);
     }
 }
+
+#[test]
+fn an_attached_row_has_its_labels_and_takes_its_address_from_the_stock() {
+    let mut site = pair();
+    let granted = site.grant_endpoint(site.wanted(0, "db"));
+    let labels = Labels::from([("tier".into(), "data".into())]);
+    let context = site.context(0, &site.world.state);
+    site.tables[0].attach(context, granted.clone(), labels.clone()).unwrap();
+
+    assert_eq!(site.row(&granted).workload.as_ref().unwrap().labels, labels);
+    assert_eq!(site.holding().stock.get(granted.addresses[0]), None);
+}
+
+#[test]
+fn attach_respects_the_mac_of_a_takeover_that_the_log_lacks() {
+    let mut site = pair();
+    let mac = "02:00:00:00:00:07".parse().ok();
+    let granted = site.grant_endpoint(CreateEndpoint { mac, ..site.wanted(0, "db") });
+    site.learn(Takeover { mac, ..site.takeover("10.0.0.100") });
+
+    assert_eq!(site.add_row(0, granted).unwrap_err().reason, Reason::MacTaken);
+}
+
+#[test]
+fn the_interfaces_get_the_first_free_names_unless_the_user_has_chosen_one() {
+    let mut site = pair();
+    let granted = site.grant_endpoint(site.wanted(0, "db"));
+
+    for (taken, keeps_ifname, expected) in
+        [("lo", false, ["eth0", "eth1"]), ("eth0 eth2", false, ["eth1", "eth3"]), ("eth0 eth1", true, ["eth0", "eth2"])]
+    {
+        let taken = taken.split(' ').map(String::from).collect();
+        let renamed = with_free_ifnames(&site.world.state, granted.clone(), keeps_ifname, taken);
+        assert_eq!([renamed.placement.unwrap().ifname, renamed.egress.unwrap().ifname], expected);
+    }
+}

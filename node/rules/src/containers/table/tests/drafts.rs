@@ -2,8 +2,7 @@
 
 use pontoon_model::command::EngineRef;
 use pontoon_model::declaration::DraftNetwork;
-use pontoon_model::host_link::ReportPorts;
-use pontoon_model::object::EngineSpec;
+use pontoon_model::object::{EndpointState, EngineSpec};
 use pontoon_model::service::VirtualService;
 
 use super::*;
@@ -11,7 +10,7 @@ use crate::features::services::{anticipate_ports, declarations};
 
 impl Site {
     /// Returns a site whose network is the second host's draft `shop`.
-    fn with_draft() -> Self {
+    pub(super) fn with_draft() -> Self {
         let mut site = Self::new(2, "10.0.0.0/24");
         site.draft();
         site
@@ -41,7 +40,7 @@ impl Site {
     }
 
     /// Runs a backend of the service `web` with a published port.
-    fn serve(&mut self, host: usize) -> Endpoint {
+    pub(super) fn serve(&mut self, host: usize) -> Endpoint {
         let id = self.run(host, "web").id;
         let endpoint = self.tables[host].holdings[&self.network.id].row(id).unwrap().endpoint.clone();
 
@@ -56,7 +55,7 @@ impl Site {
     }
 
     /// Runs the leader's next commands for the labels.
-    fn lead(&mut self) {
+    pub(super) fn lead(&mut self) {
         for (command, _) in declarations(&self.world.state).commands {
             self.world.ok(command);
         }
@@ -169,4 +168,41 @@ fn a_renamed_project_gets_the_port_when_its_predecessor_is_gone() {
     site.network = old_network;
     site.remove(1, &old);
     assert_eq!(holders(&site), [new.network]);
+}
+
+#[test]
+fn a_draft_outlasts_the_copy_of_another_network() {
+    let mut site = Site::with_draft();
+    let draft = site.network.id;
+    site.network = site.world.network(named("other"));
+    let copy =
+        EngineNetwork { network: site.network.id, node: site.nodes[1], id: "other".into(), containers: Vec::new() };
+    site.step(1, Event::Copied(copy, BTreeSet::new()));
+
+    assert!(site.view_with_ports(1).networks.contains_key(&draft));
+}
+
+#[test]
+fn a_drafted_link_is_active_with_a_drawn_mac_and_a_number_from_the_upper_half() {
+    for (random, number) in [(1000, 33_768), (40_000, 40_000)] {
+        let mut site = pair();
+        let old = site.tables[0].clone();
+        site.link(random, "8080/tcp").unwrap();
+
+        let draft = site.holding().declaration().link.as_ref().unwrap();
+        assert_eq!(draft.link.number, number);
+        assert_eq!((draft.endpoint.state, draft.endpoint.mac), (EndpointState::Active, Mac::drawn(random)));
+        assert_eq!(site.holding().stock.get(draft.endpoint.addresses[0]), None);
+        assert!(site.tables[0].needs_synced_replica(&old));
+    }
+}
+
+#[test]
+fn a_drafted_link_takes_no_address_that_a_user_has_chosen() {
+    let mut site = Site::new(2, "10.0.0.0/28");
+    let db = site.try_run(0, "db", chosen("10.0.0.2")).unwrap();
+    site.fill(0);
+    site.remove(0, &db);
+
+    assert_eq!(site.link(999, "8080/tcp").unwrap_err().reason, Reason::NetworkFull);
 }

@@ -3,10 +3,6 @@
 use super::*;
 use crate::containers::former::successor;
 
-fn named_request(name: &str) -> Request {
-    Request { name: Some(name.into()), ..ANY }
-}
-
 impl Site {
     /// Stops a container, and starts it while the engine does not tell its name.
     fn restart_unnamed(&mut self, old: &Endpoint, name: &str) -> Endpoint {
@@ -92,9 +88,11 @@ fn the_address_that_a_running_client_has_seen_outlasts_a_hundred_restarts() {
 
 #[test]
 fn another_container_gets_a_former_address_last_and_then_alone() {
-    let mut site = pair();
-    let old = site.run(0, "db");
+    let mut site = Site::new(2, "10.0.0.0/28");
+    let [old, job] = ["db", "job"].map(|name| site.run(0, name));
     site.restart_unnamed(&old, "db");
+    site.remove(0, &job);
+    site.wait(5);
 
     let others = site.fill(0);
     site.report(0);
@@ -142,4 +140,53 @@ fn the_addresses_outlast_the_removal_of_their_network() {
     site.run(0, "db");
     site.report(0);
     assert_eq!(site.leads_to(&db), Some("db"));
+}
+
+#[test]
+fn only_a_running_client_raises_the_need_of_the_address_that_it_has_seen() {
+    let mut site = pair();
+    let mut runs = vec![site.run(0, "app")];
+    runs.push(site.restart_unnamed(&runs[0], "app"));
+    let client = site.run(1, "nginx");
+    site.report(1);
+    for run in 1..4 {
+        runs.push(site.restart_unnamed(&runs[run], "app"));
+    }
+    assert_eq!(site.row(&runs[4]).endpoint.former_addresses, [3, 0, 1, 2].map(|run| runs[run].addresses[0]));
+
+    site.stop(1, &client);
+    site.report(1);
+    site.step(0, Event::Replicated);
+    assert_eq!(site.row(&runs[4]).endpoint.former_addresses, [3, 0, 2, 1].map(|run| runs[run].addresses[0]));
+}
+
+#[test]
+fn a_stopped_or_removed_container_leaves_an_address_for_its_name() {
+    let mut site = pair();
+    let [stopped, removed, _] = ["stopped", "removed", "running"].map(|name| site.run(0, name));
+    site.stop(0, &stopped);
+    site.remove(0, &removed);
+
+    let found = ["stopped", "removed", "running", "unknown"].map(|name| site.holding().has_address_for(name));
+    assert_eq!(found, [true, true, false, false]);
+}
+
+#[test]
+fn a_past_address_is_kept_once_and_only_a_new_container_gets_it() {
+    let mut before = pair();
+    let [_, _, app] = ["db", "web", "app"].map(|name| before.run(0, name));
+    let mut past = PastAddresses::default();
+    past.add_removed(&before.tables[0], &Table::default());
+    assert!(past.of(["unknown"]).is_empty() && !past.is_empty());
+
+    let once = past.clone();
+    past.add_removed(&before.tables[0], &Table::default());
+    assert_eq!(past, once);
+
+    let mut site = pair();
+    site.run(0, "web");
+    let context = site.context(0, &site.world.state);
+    site.tables[0].restore(context, site.network.id, &past.of(["web", "app"]));
+    assert!(!site.holding().has_address_for("web"));
+    assert_eq!(site.offer(named_request("app")), app.addresses[0]);
 }

@@ -1,15 +1,22 @@
 //! The rows of podman and CNI.
 
-use pontoon_model::object::Placement;
+use pontoon_model::level::RUNTIMES;
+use pontoon_model::object::{Labels, Placement};
 use pontoon_model::owner::Runtime;
 
 use super::*;
+use crate::containers::details::{ContainerDetails, Details};
+use crate::containers::runtime::{ContainerRecord, Records, detail_changes};
 use crate::containers::seen::SeenEngine;
 use crate::engine::{EngineStep, Orphan, plan};
 
 impl Site {
     /// Starts a container on the first host. The id also names the namespace.
     fn start_with(&mut self, runtime: Runtime, id: &str, name: &str, ports: &[&str]) -> Result<Endpoint, Reason> {
+        self.try_start(runtime, id, name, ports).map_err(|refusal| refusal.reason)
+    }
+
+    fn try_start(&mut self, runtime: Runtime, id: &str, name: &str, ports: &[&str]) -> Result<Endpoint, Rejection> {
         let request = Request { name: Some(name.into()), ..ANY };
         let Answer::Address(address) = self.step(0, Event::Requested(request)) else { panic!("no address") };
 
@@ -19,14 +26,14 @@ impl Site {
             names: ContainerNames { id: id.into(), name: name.into(), aliases: Vec::new() },
             placement: Placement {
                 sandbox: Sandbox { netns: id.into(), key: id.into() },
-                ifname: format!("eth{}", self.network.id),
+                ifname: format!("eth{}", self.network.id.0 % 100),
             },
             ports: ports.iter().map(ToString::to_string).collect(),
             service: Default::default(),
             labels: Default::default(),
         };
         let context = self.context(0, &self.world.state);
-        match self.tables[0].start_in_runtime(context, self.network.id, new).map_err(|refusal| refusal.reason)? {
+        match self.tables[0].start_in_runtime(context, self.network.id, new)? {
             Answer::Endpoint(endpoint) => Ok(*endpoint),
             other => panic!("{other:?}"),
         }
@@ -106,4 +113,89 @@ fn the_scan_of_docker_ends_no_row_of_podman() {
     let planned = plan(&site.world.state, site.nodes[0], &SeenEngine::default());
     assert!(!planned.steps.iter().any(|step| matches!(step, EngineStep::Forget { .. })), "{planned:?}");
     assert!(!planned.orphans.iter().any(|orphan| matches!(orphan, Orphan::Endpoint(..))), "{planned:?}");
+}
+
+#[test]
+fn the_request_for_a_block_waits_until_each_node_knows_runtimes() {
+    let mut site = pair();
+    site.network = site.world.network(named("other"));
+    assert!(site.block_request().unwrap().has_runtime);
+
+    site.world = site.world.at_level(RUNTIMES - 1);
+    assert_eq!(site.block_request(), None);
+}
+
+#[test]
+fn a_container_starts_on_a_network_that_the_log_lacks() {
+    // The host with the draft becomes the first host.
+    let mut site = Site::with_draft();
+    site.nodes.reverse();
+    site.tables.reverse();
+
+    assert_eq!(site.start_with(Runtime::Podman, "a", "web", &[]).unwrap().addresses, [ip("10.208.0.128")]);
+}
+
+#[test]
+fn a_full_gateway_bridge_refuses_a_container_by_its_name() {
+    let mut site = pair();
+    let node = site.world.state.nodes.get_mut(&site.nodes[0]).unwrap();
+    node.egress_subnets = vec!["172.18.0.0/30".parse().unwrap()];
+    site.start_with(Runtime::Cni, "a", "web", &[]).unwrap();
+
+    let refusal = site.try_start(Runtime::Cni, "b", "db", &[]).unwrap_err();
+    assert_eq!(refusal.message, "the gateway bridge of node n1 has no free address for container db");
+}
+
+#[test]
+fn a_container_gets_no_port_that_its_host_has_opened_for_a_service() {
+    for (open, wanted, refusal) in [
+        ("8080/tcp", "0.0.0.0:8080->80/tcp", Some(Reason::PortTaken)),
+        ("8080/tcp", "192.168.140.1:8080->80/tcp", Some(Reason::PortTaken)),
+        ("8080/tcp", "0.0.0.0:8081->80/tcp", None),
+        ("9090/tcp", "0.0.0.0:8080->80/tcp", None),
+    ] {
+        let mut site = Site::new(1, "10.0.0.0/28");
+        site.serve(0);
+        site.report(0);
+        site.lead();
+        site.lead();
+        site.link(999, open).unwrap();
+
+        assert_eq!(site.start_with(Runtime::Cni, "a", "db", &[wanted]).err(), refusal, "{open} {wanted}");
+    }
+}
+
+#[test]
+fn the_details_follow_the_rows_of_a_runtime_and_leave_docker_s_containers_alone() {
+    let mut site = pair();
+    let web = site.start_with(Runtime::Podman, "a", "web", &[]).unwrap();
+    let given = Labels::from([("pontoon.service".into(), "web".into())]);
+    let mut record = ContainerRecord::new([("pontoon.publish".into(), "22".into())].into(), "nginx".into(), None);
+    record.add_labels(given.clone());
+    let records = Records::from([("a".into(), Arc::new(record))]);
+    let changes = |site: &Site, known: &Details| detail_changes(known, &site.world.state, &site.tables[0], &records);
+
+    let mut details = Details::default();
+    details.apply([("of-docker".into(), Some(ContainerDetails::default()))].into());
+    details.update(changes(&site, &details));
+    assert!(details.containers()["a"].is_running);
+    assert_eq!(details.container_on(&web).unwrap().labels.effective, given);
+    assert_eq!(changes(&site, &details), [].into());
+
+    site.stop(0, &web);
+    let stopped = ContainerDetails { name: "web".into(), runtime: Some(Runtime::Podman), ..Default::default() };
+    assert_eq!(changes(&site, &details), [("a".into(), Some(stopped))].into());
+
+    site.remove(0, &web);
+    assert_eq!(changes(&site, &details), [("a".into(), None)].into());
+}
+
+#[test]
+fn the_labels_of_a_row_stand_in_for_a_lost_record() {
+    let web = pair().start_with(Runtime::Cni, "a", "web", &[]).unwrap();
+    let labels = Labels::from([("pontoon.service".into(), "web".into())]);
+    let row = Row { workload: Some(Workload::of(&web, labels.clone(), false)), ..Row::of(web) };
+
+    let expected = ContainerRecord { labels, is_partial: true, ..Default::default() };
+    assert_eq!(*ContainerRecord::of(&row, &Records::new()), expected);
 }

@@ -1,11 +1,12 @@
 //! Takeovers between hosts whose replicas advance only when the test lets them.
 
 use pontoon_model::audit::Origin;
-use pontoon_model::object::{EngineContainer, NodeState};
+use pontoon_model::object::NodeState;
 use pontoon_model::takeover::AddressOwner;
 use proptest::prelude::*;
 
 use super::*;
+use crate::containers::table::takeovers::first_batch;
 use crate::containers::takeover::{DeadHost, warnings};
 
 const DNS: &str = "10.0.0.100";
@@ -247,7 +248,7 @@ fn a_table_that_is_ahead_of_its_replica_takes_over_and_gives_way() {
     let mut hosts = Hosts::with_dns(2);
     hosts.stop(0, "dns");
     for table in &mut hosts.site.tables {
-        Arc::make_mut(table.holdings.get_mut(&hosts.site.network.id).unwrap()).stock.index += 1;
+        Arc::make_mut(table.holdings.get_mut(&hosts.site.network.id).unwrap()).stock.index = hosts.site.world.index + 1;
     }
 
     hosts.take_over(1, 0, &[]).unwrap();
@@ -419,6 +420,55 @@ fn a_taken_address_waits_for_its_container_while_the_old_host_is_down() {
         hosts.site.step(1, Event::Returning);
         hosts.site.report(1);
         assert_eq!(hosts.site.world.state.owner_of(hosts.site.network.id, ip(DNS)), owner);
+    }
+}
+
+#[test]
+fn an_address_is_taken_once_and_listed_only_for_its_old_host() {
+    let mut hosts = Hosts::with_dns(3);
+    for _ in 0..2 {
+        assert_eq!(hosts.take_over(1, 0, &[DNS]).unwrap(), [DNS]);
+    }
+
+    assert_eq!(hosts.holding(1).stock.free.iter().filter(|free| free.address == ip(DNS)).count(), 1);
+    assert_eq!(hosts.take_over(1, 2, &[]).unwrap(), [""; 0]);
+}
+
+#[test]
+fn the_old_host_skips_a_taken_address_and_asks_the_log_only_after_the_log_has_the_takeover() {
+    let mut hosts = Hosts::with_dns(2);
+    hosts.take_over(1, 0, &[]).unwrap();
+    hosts.report(1);
+    hosts.catch_up(0);
+    hosts.take_over(1, 0, &["10.0.0.2"]).unwrap();
+    hosts.tell(1, 0);
+
+    assert_eq!(hosts.run(0, "web", None, None).unwrap().unwrap().addresses, [ip("10.0.0.128")]);
+    assert_eq!(hosts.run(0, "new", Some("10.0.0.2"), None).unwrap_err().reason, Reason::AddressTaken);
+    assert_eq!(hosts.run(0, "dns", Some(DNS), None), Ok(None));
+    assert_eq!(hosts.holding(0).displaced()[0].name, "dns");
+}
+
+#[test]
+fn a_takeover_outside_the_subnets_is_ignored() {
+    let mut site = pair();
+    site.learn(site.takeover("192.0.2.1"));
+
+    assert_eq!(site.holding().takeovers(), []);
+}
+
+#[test]
+fn a_report_has_the_takeovers_of_one_command() {
+    let site = pair();
+    let next = site.takeover("10.0.0.200");
+
+    for (next, count) in [
+        (next.clone(), 2),
+        (Takeover { node: NodeId(99), ..next.clone() }, 1),
+        (Takeover { from: NodeId(99), ..next.clone() }, 1),
+        (Takeover { origin: Some(Origin::daemon()), ..next }, 1),
+    ] {
+        assert_eq!(first_batch(&[site.takeover(DNS), next.clone()]).len(), count, "{next:?}");
     }
 }
 
