@@ -187,7 +187,7 @@ impl<'a> ClusterFacts<'a> {
 
     /// Returns the endpoints of each client, on all its networks.
     pub(super) fn clients(&self, question: &Question) -> Result<Vec<Vec<&'a Endpoint>>, WalkStep> {
-        let called_node = question.from.node.as_deref();
+        let called_node = question.from.node.as_deref().map(|name| self.state.find_node(name).map(|node| node.id));
         // The key of node and name counts a container on several networks once.
         let mut clients = BTreeMap::new();
         let mut stopped_client = None;
@@ -196,7 +196,7 @@ impl<'a> ClusterFacts<'a> {
             // A backend that gets no connections can still open connections.
             let backends = found.service.iter().flat_map(|service| self.backends(service));
             let (stopped_backends, running_backends): (Vec<_>, Vec<_>) = backends
-                .filter(|backend| called_node.is_none_or(|node| node == self.node(backend.endpoint)))
+                .filter(|backend| called_node.is_none_or(|node| node == Some(backend.endpoint.node)))
                 .partition(|backend| matches!(backend.state, BackendState::Stopped | BackendState::Waiting));
 
             let stopped_backend = stopped_backends.first().map(|backend| backend.endpoint);

@@ -49,8 +49,13 @@ fn each_state_of_a_backend_has_its_cure() {
 
 #[test]
 fn an_unready_backend_is_a_client_and_a_dead_host_is_the_last_choice() {
-    let cases: [(_, &[u64], &[u64]); 4] =
-        [("s1", &[], &[1, 3]), ("s1@node1", &[], &[1]), ("s1", &[3], &[1]), ("s1", &[1, 3], &[1, 3])];
+    let cases: [(_, &[u64], &[u64]); 5] = [
+        ("s1", &[], &[1, 3]),
+        ("s1@node1", &[], &[1]),
+        ("s1@1", &[], &[1]),
+        ("s1", &[3], &[1]),
+        ("s1", &[1, 3], &[1, 3]),
+    ];
 
     for (from, dead, nodes) in cases {
         let mut connection = Connection { from, ..Connection::working() };
