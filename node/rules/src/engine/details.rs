@@ -22,7 +22,9 @@ pub fn detail_changes(details: &Details, before: &Observation, now: &Observation
     let mut changes: DetailChanges = gone.map(|(id, _)| (id.clone(), None)).collect();
 
     let is_unchanged = |on: &SeenAttachment| before.inspected.get(&on.endpoint) == now.inspected.get(&on.endpoint);
-    let has_same_networks = before.seen.networks == now.seen.networks && before.kinds == now.kinds;
+    let has_same_networks = before.seen.networks == now.seen.networks
+        && before.kinds == now.kinds
+        && before.internal_has_gateway == now.internal_has_gateway;
     for (id, container) in present {
         if has_same_networks && earlier.get(id) == Some(&container) && container.attachments.iter().all(is_unchanged) {
             continue;
@@ -195,5 +197,17 @@ mod tests {
         assert!(changed(&stopping).endpoints[0].container.stopping);
 
         assert_eq!(changed(&on_two_networks(true)).endpoints[0].network, "a");
+    }
+
+    #[test]
+    fn the_order_of_networks_follows_an_upgrade_of_the_engine_under_a_running_container() {
+        let now = on_two_networks(true);
+        let before = Observation { internal_has_gateway: true, ..now.clone() };
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &before));
+
+        details.apply(detail_changes(&details, &before, &now));
+
+        assert_eq!(details.containers()["id"].endpoints[0].network, "a");
     }
 }
