@@ -68,7 +68,7 @@ fn key(network: &str, from: &Talker, to: &Talker, port: &str) -> RowKey {
 struct OpenSockets {
     /// Number of the client's sockets.
     at_client: u64,
-    /// Number of the server's sockets.
+    /// Number of the server's sockets that no call of a shared address explains yet.
     at_server: u64,
 }
 
@@ -173,9 +173,13 @@ impl Rows<'_> {
         let mut open = count.open;
 
         for server in &servers {
-            if let Some(row) = self.rows.get_mut(&key(network, &client, server, &count.port)) {
+            let key = key(network, &client, server, &count.port);
+            if let Some((row, sockets)) = self.rows.get_mut(&key).zip(self.open.get_mut(&key)) {
                 row.service.clone_from(&service);
-                open = open.saturating_sub(row.open);
+
+                let served = open.min(sockets.at_server);
+                sockets.at_server -= served;
+                open -= served;
             }
         }
 
@@ -319,6 +323,16 @@ mod tests {
                 assert_eq!([&row.network, &row.port], ["web", "80/tcp"]);
             }
         }
+    }
+
+    /// A client has a sum for each address of a service.
+    #[test]
+    fn a_socket_of_a_backend_explains_only_one_call_of_its_service() {
+        let sums = [("app", "10.0.0.100", 2, 0), ("app", "10.0.0.100", 3, 0), ("db1", "10.0.0.11", 3, 0)];
+
+        let open: Vec<u64> = rows(&sums, vec![]).iter().map(|row| row.open).collect();
+
+        assert_eq!(open, [2, 3]);
     }
 
     #[test]
