@@ -285,13 +285,9 @@ impl<'a> ClusterFacts<'a> {
     }
 
     fn end(&self, endpoint: &Endpoint, family: Family) -> Option<End> {
-        // This node's own names can be older than the placement.
-        let placement =
-            endpoint.placement.clone().or_else(|| self.state.endpoints.get(&endpoint.id)?.placement.clone());
-
         Some(End {
             gets_names: gets_names(self.state, endpoint),
-            endpoint: Endpoint { placement, ..endpoint.clone() },
+            endpoint: endpoint.clone(),
             node: self.node(endpoint).to_owned(),
             address: endpoint.used_addresses().find(|address| Family::of(*address) == family)?,
         })
