@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cli, Daemon, DaemonOptions, Lab, Options, run_with};
+use pontoon_tests::lab::{Cli, Daemon, DaemonOptions, Lab, Options, run_with, while_writing};
 use pontoon_timing::bench_bound;
 use serde_json::Value;
 
@@ -53,6 +53,27 @@ fn sigterm_ends_it_and_leaves_the_network() -> Result<()> {
         one.netns.reaches(second.addresses[0], 30)?;
         cluster.daemon(0).up()?;
         way.lost_nothing(20).map(drop)
+    })
+}
+
+/// Only a message in the last milliseconds of a daemon meets a stopped Raft, so the test needs many stops.
+#[test]
+fn a_follower_stops_without_an_error_while_entries_arrive_before_release() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        while_writing(cluster, &[0], |cluster, _| {
+            for _ in 0..15 {
+                cluster.daemon(1).term()?;
+                cluster.daemon(1).up()?;
+                cluster.wait_all_ready()?;
+            }
+            Ok(())
+        })?;
+
+        let log = fs::read_to_string(cluster.daemon(1).log())?;
+        let errors: Vec<&str> = log.lines().filter(|line| line.contains("ERROR")).collect();
+        ensure!(errors.is_empty(), "{errors:?}");
+        Ok(())
     })
 }
 

@@ -137,6 +137,8 @@ impl v1::raft_server::Raft for Service {
             }
             Ok(message)
         });
+        // openraft logs an error for each message after its stop.
+        let requests = requests.take_until(store.jobs.lifecycle.ended());
         let answers = store.jobs.role.in_raft()?.raft.append(requests);
         // The stream must end with Raft, even while the leader has nothing to send.
         Ok(Response::new(answers.take_until(store.jobs.lifecycle.ended()).boxed()))

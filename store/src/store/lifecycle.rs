@@ -22,7 +22,7 @@ pub(crate) struct Lifecycle {
     dir: PathBuf,
     /// Cancelled when the background tasks must end.
     ending: CancellationToken,
-    /// Cancelled when Raft has ended.
+    /// Cancelled just before Raft stops.
     pub(super) ended: CancellationToken,
     pub(super) tasks: tokio::sync::Mutex<Vec<JoinHandle<()>>>,
 }
@@ -50,7 +50,7 @@ impl Lifecycle {
         self.ending.clone()
     }
 
-    /// Waits until Raft has ended.
+    /// Waits until this node has resigned, and Raft is about to stop.
     pub(crate) fn ended(&self) -> WaitForCancellationFutureOwned {
         self.ended.clone().cancelled_owned()
     }
@@ -93,16 +93,14 @@ impl Lifecycle {
             }
         }
 
-        if let Some(consensus) = self.local.consensus() {
-            consensus.resign().await;
-            consensus.end().await;
-        }
+        self.resign().await;
         self.ended.cancel();
 
         if let Some(observing) = self.local.observing() {
             observing.replica.close();
         }
         if let Some(consensus) = self.local.consensus() {
+            consensus.end().await;
             consensus.raft.log.drain().await;
             if let Err(error) = consensus.write_seen(&self.dir).await {
                 tracing::warn!(%error, "cannot record the confirmed entries of the other members");
