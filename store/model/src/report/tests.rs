@@ -197,7 +197,7 @@ fn two_rows_swap_their_names_and_macs_without_an_end() {
 fn the_audit_log_has_each_stop_and_each_removal_once() {
     let mut world = cluster();
     let running = start(&mut world, N1, 10);
-    for state in [EndpointState::Active, EndpointState::Stopped, EndpointState::Stopped] {
+    for state in [EndpointState::Active, EndpointState::Active, EndpointState::Stopped, EndpointState::Stopped] {
         send(&mut world, N1, |r| r.rows.push(Row::of(Endpoint { state, ..running.clone() })));
     }
     send(&mut world, N1, |r| {

@@ -328,11 +328,11 @@ mod tests {
     /// A client has a sum for each address of a service.
     #[test]
     fn a_socket_of_a_backend_explains_only_one_call_of_its_service() {
-        let sums = [("app", "10.0.0.100", 2, 0), ("app", "10.0.0.100", 3, 0), ("db1", "10.0.0.11", 3, 0)];
+        let sums = [("app", "10.0.0.100", 2, 0), ("app", "10.0.0.100", 4, 0), ("db1", "10.0.0.11", 5, 0)];
 
         let open: Vec<u64> = rows(&sums, vec![]).iter().map(|row| row.open).collect();
 
-        assert_eq!(open, [2, 3]);
+        assert_eq!(open, [1, 5]);
     }
 
     #[test]

@@ -72,3 +72,19 @@ impl ChosenRoute {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_direct_tunnel_does_not_inherit_the_misses_of_a_relay() {
+        let mut route = ChosenRoute::adopted(NodeId(3));
+
+        for second in [1, 2] {
+            route.advance(&Replies { direct: true, relays: Vec::new() }, Duration::from_secs(second));
+        }
+
+        assert!(route.is_healthy() && !route.is_broken(), "{route:?}");
+    }
+}

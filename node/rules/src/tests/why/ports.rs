@@ -1,6 +1,7 @@
 //! The steps behind a published port, and behind a port of `docker run -p`.
 
 use pontoon_model::object::EndpointState;
+use pontoon_model::policy::PolicyMode;
 use pontoon_model::port::PortMapping;
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::PublishedPort;
@@ -67,6 +68,17 @@ fn the_container_behind_a_port_is_asked_for_the_target_and_gets_no_probe_of_its_
         let [EndQuestion { probed, .. }, _] = pair.questions(&connection.question());
         assert_eq!(probed, ["10.0.1.6"], "the pair has the container's address, and not the host's");
     }
+}
+
+#[test]
+fn the_link_of_a_host_resolves_no_name_on_a_network_with_egress_rules() {
+    let mut connection = published();
+    connection.network().labels.insert(PolicyMode::EGRESS_LABEL.into(), "audit".into());
+
+    let call = call(&connection, "outside node1:443", true).unwrap();
+    let (_, [link, _]) = call.backends().remove(0);
+
+    assert_eq!(link.name, "");
 }
 
 #[test]
