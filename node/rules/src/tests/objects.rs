@@ -68,6 +68,15 @@ fn a_note_lists_only_the_forgeries_that_occurred() {
 }
 
 #[test]
+fn an_uplink_forwards_only_its_own_family() {
+    let uplinks = [(Family::V4, "eth4".to_owned()), (Family::V6, "eth6".to_owned())];
+    let desired = want_with(&small_state(), &HostFacts { openable: uplinks.clone().into(), ..facts() });
+
+    let opened = desired.firewall().unwrap().opened.iter().filter(|(_, ifname)| ifname.starts_with("eth"));
+    assert_eq!(opened.cloned().collect::<Vec<_>>(), uplinks);
+}
+
+#[test]
 fn forwarding_concerns_only_the_families_of_the_gateway_bridge() {
     let facts = HostFacts { forwarding4: true, forwarding6: Forwarding6::Off, ..facts() };
     let forwarding = Key::Forwarding(Family::V4, KernelNames::default().gateway);
