@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures::future::join_all;
 use pontoon_rules::containers::table::{Event, Table};
 use pontoon_store::model::command::Command;
 use pontoon_store::model::id::NetworkId;
@@ -19,6 +20,8 @@ use crate::periodic::{PERIOD, Periodic, changed};
 
 /// Time from a change to the next review of all networks. A surplus address is due for its return by then.
 const REVIEW_DELAY: Duration = Duration::from_millis(1200);
+/// Maximum number of reports that wait for the log at a time.
+const MAX_OPEN_REPORTS: usize = 32;
 
 /// The task that reports this node's containers.
 pub(crate) struct Reporter {
@@ -41,18 +44,7 @@ impl Periodic for Reporter {
         self.changes.borrow_and_update();
         let networks = self.due_networks();
 
-        let mut result = Ok(());
-        for network in networks {
-            let reported = report(&self.member, network).await;
-            // While the log takes no writes, the other networks would fail too.
-            let stops_all = reported.as_ref().is_err_and(DaemonError::is_unwritten);
-            result = result.and(reported);
-            if stops_all {
-                break;
-            }
-        }
-
-        if let Err(error) = result {
+        if let Err(error) = report_all(&self.member, networks).await {
             // The networks of this run no longer count as changed, so the retry must cover all networks.
             self.next_review = Instant::now();
             return Err(error);
@@ -126,6 +118,29 @@ impl Reporter {
     }
 }
 
+/// Reports on networks at the same time, so that a container does not wait for one write for each other network. The
+/// drafts follow in turn: a draft can need the name or a port that an earlier report gives up.
+async fn report_all(member: &Member, networks: BTreeSet<NetworkId>) -> Result<(), DaemonError> {
+    let (drafts, others): (Vec<_>, Vec<_>) = networks.into_iter().partition(|network| is_draft(member, *network));
+
+    let mut results = Vec::new();
+    for batch in others.chunks(MAX_OPEN_REPORTS).chain(drafts.chunks(1)) {
+        let reported = join_all(batch.iter().map(|network| report(member, *network))).await;
+
+        // While the log takes no writes, the other networks would fail too.
+        let stops_all = reported.iter().any(|result| result.as_ref().is_err_and(DaemonError::is_unwritten));
+        results.extend(reported);
+        if stops_all {
+            break;
+        }
+    }
+    results.into_iter().collect()
+}
+
+fn is_draft(member: &Member, network: NetworkId) -> bool {
+    member.view().networks.get(&network).is_some_and(|found| found.draft)
+}
+
 /// Makes the next report on a network. A refusal usually means that the replica is behind.
 async fn report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
     match try_report(member, network).await {
@@ -139,7 +154,7 @@ async fn report(member: &Member, network: NetworkId) -> Result<(), DaemonError> 
 
 async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonError> {
     // A declaration without an answer could take effect much later, when the user has removed its network.
-    if member.view().networks.get(&network).is_some_and(|found| found.draft) {
+    if is_draft(member, network) {
         member.refresh().await?;
     }
 
