@@ -61,12 +61,11 @@ impl Rewind {
     }
 
     fn token(self, token: &Token) -> Token {
-        Token {
-            created: self.time(token.created),
-            until: self.time(token.until),
-            revoked: token.revoked.map(|revoked| self.time(revoked)),
-            ..token.clone()
-        }
+        let until = self.time(token.until);
+        // A rotation gives the new token the life of the old token, so the life must stay.
+        let created = until - token.until.since(token.created);
+
+        Token { created, until, revoked: token.revoked.map(|revoked| self.time(revoked)), ..token.clone() }
     }
 
     fn lease(self, lease: &Lease) -> Lease {

@@ -43,6 +43,22 @@ fn periods_keep_their_rest_when_the_clock_goes_back() {
 }
 
 #[test]
+fn a_token_that_has_expired_before_a_rewind_is_rotated_with_its_whole_life() {
+    let mut world = World::founded();
+    let right = world.now;
+    create_token(&mut world, 1);
+
+    world.now += HOUR * 24;
+    world.ok(Command::RewindClock { to: right });
+
+    world.now = right;
+    let hash = TokenHash([2; 32]);
+    world.ok(Command::RotateToken { token: TokenHash([1; 32]).id(), hash });
+
+    assert_eq!(world.state.tokens[&hash.id()].until, right + HOUR);
+}
+
+#[test]
 fn a_rewind_never_advances_the_clock() {
     let mut world = World::founded();
     world.ok(Command::RewindClock { to: world.now + YEAR });
