@@ -5,6 +5,7 @@
 
 use std::collections::BTreeSet;
 
+use ipnet::IpNet;
 use pontoon_model::command::{ConfigureNetwork, CreateNetwork, WantedMtu, WantedSubnet};
 use pontoon_model::discovery::{LabelPrefixes, parse_prefixes};
 use pontoon_model::encryption::Encryption;
@@ -39,7 +40,7 @@ pub struct Creation<'a> {
 pub struct Amendment {
     /// Command for the changed settings, if any.
     pub change: Option<ConfigureNetwork>,
-    /// Warnings about settings that the creation lacks: the network keeps its protection, and may lose its discovery.
+    /// Warnings about settings that differ: the network keeps its protection and its layout, and may lose its discovery.
     pub warnings: Vec<String>,
 }
 
@@ -60,7 +61,7 @@ impl Creation<'_> {
 
         let wanted = Network { labels: self.labels.clone(), ..existing.clone() };
         let network_set = || ShellCommand::new("pontoon network set").arg(&existing.name);
-        let mut warnings = Vec::new();
+        let mut warnings = Vec::from_iter(self.layout_warning(state, existing));
 
         for kind in RuleKind::ALL.into_iter().filter(|kind| kind.mode(&wanted) < kind.mode(existing)) {
             set_labels.remove(kind.mode_label());
@@ -136,6 +137,30 @@ impl Creation<'_> {
             command(&list)
         ));
         Some(LabelPrefixes::default())
+    }
+
+    /// Returns a warning if the creation names a range or a reserved address that the existing network lacks.
+    ///
+    /// [`has_layout`] lets such a creation pass if no engine has described the subnet, as after `pontoon network create`.
+    fn layout_warning(&self, state: &State, existing: &Network) -> Option<String> {
+        let wanted = || self.written.subnets.iter();
+        let mut ranges = wanted().filter_map(|subnet| subnet.ip_range.parse::<IpNet>().ok());
+        let mut addresses = wanted().flat_map(|subnet| subnet.aux_addresses.values()).flat_map(|text| text.parse());
+
+        let has_range =
+            |range: IpNet| existing.subnets.iter().any(|own| own.ip_range.unwrap_or(own.cidr) == range.trunc());
+        let is_reserved =
+            |address| state.leases.get(&(existing.id, address)).is_some_and(|lease| lease.reserved_for.is_some());
+        if ranges.all(has_range) && addresses.all(is_reserved) {
+            return None;
+        }
+
+        let name = &existing.name;
+        Some(format!(
+            "network {name} ignores an ip-range or an aux-address, because the cluster already has the network without \
+             this setting; for the new setting, run docker compose down on all hosts, and then {}",
+            ShellCommand::new("pontoon network rm").arg(name)
+        ))
     }
 
     /// Checks that the creation agrees with the existing network in the settings that no network can change.

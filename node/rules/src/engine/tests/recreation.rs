@@ -192,16 +192,43 @@ fn a_creation_changes_only_an_mtu_that_differs() {
     assert_eq!(change(1300).unwrap().mtu, Some(WantedMtu::Fixed(1300)));
 }
 
+fn layout(range: &str, aux_addresses: Labels) -> EngineSpec {
+    let subnet = "10.77.0.0/24".to_owned();
+    let subnets = vec![WrittenSubnet { subnet, ip_range: range.to_owned(), gateway: String::new(), aux_addresses }];
+    EngineSpec { subnets, ..EngineSpec::default() }
+}
+
+/// Creates a network without an engine, with the range 10.77.0.128/25, and with 10.77.0.7 for `db`.
+fn network_with_layout(world: &mut World) -> Network {
+    let subnet =
+        WantedSubnet { cidr: "10.77.0.0/24".parse().unwrap(), gateway: None, ip_range: "10.77.0.128/25".parse().ok() };
+    let reservations = [("db".to_owned(), "10.77.0.7".parse().unwrap())].into();
+
+    let wanted =
+        CreateNetwork { name: "app".to_owned(), subnets: vec![subnet], reservations, ..CreateNetwork::default() };
+    network(world.ok(Command::CreateNetwork(wanted)))
+}
+
+#[test]
+fn a_creation_gets_a_warning_for_a_layout_that_an_administrators_network_lacks() {
+    let mut world = World::new();
+    let existing = network_with_layout(&mut world);
+    let warnings = |written: EngineSpec| {
+        let creation = Creation { request: &CreateNetwork::default(), labels: &Labels::new(), written: &written };
+        creation.amend(&world.state, &existing).unwrap().warnings.concat()
+    };
+
+    assert_eq!(warnings(layout("10.77.0.128/25", label("db", "10.77.0.7"))), "");
+    for written in [layout("10.77.0.0/25", Labels::new()), layout("", label("db", "10.77.0.8"))] {
+        assert!(warnings(written).starts_with("network app ignores an ip-range or an aux-address"));
+    }
+}
+
 #[test]
 fn a_creation_may_omit_a_range_and_a_reserved_address_but_cannot_change_them() {
-    let layout = |range: &str, aux_addresses| {
-        let subnet = "10.0.0.0/24".to_owned();
-        let subnets = vec![WrittenSubnet { subnet, ip_range: range.to_owned(), gateway: String::new(), aux_addresses }];
-        EngineSpec { subnets, ..EngineSpec::default() }
-    };
-    let first = layout("10.0.0.128/25", label("db", "10.0.0.7"));
+    let first = layout("10.77.0.128/25", label("db", "10.77.0.7"));
     let mut world = World::new();
-    let existing = Network { written: Some(first.clone()), ..world.network("app") };
+    let existing = Network { written: Some(first.clone()), ..network_with_layout(&mut world) };
     let create = |written: &EngineSpec| {
         Creation { request: &CreateNetwork::default(), labels: &Labels::new(), written }.amend(&world.state, &existing)
     };
@@ -209,7 +236,7 @@ fn a_creation_may_omit_a_range_and_a_reserved_address_but_cannot_change_them() {
     for written in [first, layout("", Labels::new())] {
         assert_eq!(create(&written), Ok(Amendment::default()));
     }
-    for written in [layout("10.0.0.0/25", Labels::new()), layout("", label("db", "10.0.0.8"))] {
+    for written in [layout("10.77.0.0/25", Labels::new()), layout("", label("db", "10.77.0.8"))] {
         let refusal = create(&written).unwrap_err();
         assert!(refusal.message.ends_with("cannot change: ip-range or aux-address"), "{refusal}");
     }
