@@ -11,7 +11,7 @@ use pontoon_store::{MissingVoter, ProposeError, ReadError, StoreStatus};
 use tokio::time::timeout;
 
 use super::{Member, rollback};
-use crate::error::{DaemonError, UNKNOWN_OUTCOME_HINT};
+use crate::error::{DaemonError, ErrorKind, UNKNOWN_OUTCOME_HINT};
 use crate::member::cluster_view;
 use crate::periodic::changed;
 
@@ -113,11 +113,13 @@ impl Member {
 
     /// Returns the error for a write of a background task that a request has awaited in vain.
     pub(super) async fn late_write_error(&self) -> DaemonError {
-        let missing = match self.store.read_barrier(SILENT_DEADLINE).await {
-            Err(ReadError::NoQuorum { missing }) => missing,
-            _ => Vec::new(),
-        };
-        self.write_error(ProposeError::Unknown { missing })
+        if let Err(ReadError::NoQuorum { missing }) = self.store.read_barrier(SILENT_DEADLINE).await {
+            return self.write_error(ProposeError::Unknown { missing });
+        }
+
+        let message = "no answer in time, and the result of the write is unknown: this host has recorded the change, \
+                       but the cluster has not confirmed it yet";
+        DaemonError::new(ErrorKind::UnknownOutcome, message, UNKNOWN_OUTCOME_HINT)
     }
 
     /// Converts the error of a read, with advice that names the hosts.
