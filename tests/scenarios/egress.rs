@@ -11,13 +11,13 @@ mod seeded;
 mod site;
 
 use std::io::{ErrorKind, Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpStream, UdpSocket};
+use std::net::{IpAddr, TcpStream};
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::{Cluster, Docker, EngineKind, FarSide, IMAGE, Netns};
 use pontoon_tests::refusal::fails_as;
-use pontoon_tests::time_limit;
+use pontoon_tests::{bind_next_port, time_limit};
 
 use crate::docker::on_engines;
 use crate::runtimes::create_network;
@@ -69,8 +69,7 @@ fn echoes(mut stream: &TcpStream) -> Result<()> {
 
 /// Sends one datagram to a stand-in server, and waits for its echo.
 fn udp(from: &Netns, address: IpAddr, port: u16) -> Result<()> {
-    let any: IpAddr = if address.is_ipv6() { Ipv6Addr::UNSPECIFIED.into() } else { Ipv4Addr::UNSPECIFIED.into() };
-    let socket = from.enter(|| Ok(UdpSocket::bind((any, 0))?))?;
+    let socket = from.enter(|| Ok(bind_next_port(address)?))?;
     socket.set_read_timeout(Some(time_limit(ANSWER_TIMEOUT)))?;
     socket.connect((address, port))?;
 

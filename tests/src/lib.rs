@@ -9,8 +9,10 @@ mod process;
 pub mod refusal;
 mod section;
 pub mod socket;
+mod udp;
 mod wait;
 
 pub use process::resident;
 pub use section::Section;
+pub use udp::bind_next_port;
 pub use wait::{elapse, time_limit, wait_closely, wait_for};

@@ -9,7 +9,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, CniCall, IMAGE, Netns, OUTSIDE, OUTSIDE6, Options, Software, run_with};
 use pontoon_tests::refusal::{UNREACHABLE, fails_as, fails_with};
-use pontoon_tests::wait_for;
+use pontoon_tests::{bind_next_port, wait_for};
 use serde_json::{Value, json};
 
 use super::{SOON, create_network, on_hosts};
@@ -74,7 +74,7 @@ fn connect(client: &Netns, address: &str, port: u16) -> Result<TcpStream> {
 }
 
 fn flow(client: &Netns, address: &str, port: u16) -> Result<UdpSocket> {
-    let socket = client.enter(|| Ok(UdpSocket::bind(if address.contains(':') { "[::]:0" } else { "0.0.0.0:0" })?))?;
+    let socket = client.enter(|| Ok(bind_next_port(address.parse()?)?))?;
     socket.connect((address, port))?;
     socket.set_read_timeout(Some(PATIENCE))?;
     Ok(socket)

@@ -18,7 +18,7 @@ use nix::sys::socket::{Backlog, Shutdown, listen, shutdown};
 use parking_lot::Mutex;
 use pontoon_tests::lab::Netns;
 use pontoon_tests::refusal::{UNREACHABLE, fails_as};
-use pontoon_tests::{elapse, time_limit, wait_for};
+use pontoon_tests::{bind_next_port, elapse, time_limit, wait_for};
 
 use super::SOON;
 
@@ -139,7 +139,7 @@ impl Flow {
                 Self::Tcp(stream)
             }
             Protocol::Udp => {
-                let socket = bind_next_port(if to.is_ipv4() { "0.0.0.0" } else { "::" })?;
+                let socket = bind_next_port(to.ip())?;
                 socket.connect(to)?;
                 socket.set_read_timeout(Some(timeout))?;
                 Self::Udp(socket)
@@ -176,22 +176,6 @@ impl Flow {
         ensure!(words.len() == 4 && words[3].len() == size, "an incomplete answer of {} bytes", line.len());
         Ok(Reply { server: words[1].to_owned(), client: words[2].parse()? })
     }
-}
-
-/// Binds the namespace's local ports in turn. The kernel would draw a port, and now and then that of an earlier flow.
-/// The hosts still track such a flow, and let its datagrams pass the rules for new flows.
-fn bind_next_port(address: &str) -> io::Result<UdpSocket> {
-    static TURN: AtomicUsize = AtomicUsize::new(0);
-
-    let setting = std::fs::read_to_string("/proc/sys/net/ipv4/ip_local_port_range")?;
-    let bounds: Vec<u16> = setting.split_whitespace().filter_map(|bound| bound.parse().ok()).collect();
-    let ports = bounds[0]..=bounds[1];
-
-    let next_port = |_| ports.start() + (TURN.fetch_add(1, Relaxed) % ports.len()) as u16;
-    let is_taken = |bound: &io::Result<_>| bound.as_ref().is_err_and(|error| error.kind() == ErrorKind::AddrInUse);
-    let mut attempts = ports.clone().map(next_port).map(|port| UdpSocket::bind((address, port)));
-
-    attempts.find(|bound| !is_taken(bound)).ok_or(ErrorKind::AddrInUse)?
 }
 
 /// Socket addresses, with the namespace of their client.

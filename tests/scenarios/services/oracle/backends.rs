@@ -6,6 +6,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use pontoon_tests::bind_next_port;
 use pontoon_tests::lab::{Cluster, Netns, Programs};
 
 use crate::docker::run_on;
@@ -212,7 +213,7 @@ pub(crate) fn start_dns(programs: &Programs, netns: &Netns, port: u16) -> Result
 
 /// Returns a socket in the namespace of the calling thread.
 pub(crate) fn udp_client(to: SocketAddr) -> Result<UdpSocket> {
-    let socket = UdpSocket::bind(if to.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" })?;
+    let socket = bind_next_port(to.ip())?;
     socket.connect(to)?;
     socket.set_read_timeout(Some(TIMEOUT))?;
     Ok(socket)
