@@ -188,8 +188,9 @@ fn without_a_takeover(cluster: &mut Cluster) -> Result<()> {
     shows(cluster, 1, "status", |status| !mentions(&status["warnings"], &["second"]))
 }
 
+/// Docker 20.10 refuses a MAC address for a single network, so the name keeps this test from the older engines.
 #[test]
-fn fixed_addresses_move_to_the_other_host_in_a_takeover_and_back() -> Result<()> {
+fn fixed_addresses_move_to_the_other_host_in_a_takeover_and_back_on_the_newest_engine() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
         deploy(cluster, 0)?;
         calls(cluster, 0, 0)?;
