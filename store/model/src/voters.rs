@@ -89,7 +89,7 @@ pub struct Members {
 pub enum MembershipStep {
     /// Adds a node as a learner.
     AddLearner(RaftId),
-    /// Transfers the leadership, because the current leader is to lose its vote.
+    /// Transfers the leadership, because the current leader is to lose its vote, or its place as a learner.
     HandOver {
         /// Possible new leaders: voters that respond.
         successors: BTreeSet<RaftId>,
@@ -134,10 +134,16 @@ pub fn tolerated_losses(voters: usize, down: usize) -> usize {
 /// fewer nodes or a lower limit.
 pub fn next_step(members: &Members) -> Option<MembershipStep> {
     let Members { nodes, voters, learners, alive, leader, .. } = members;
+    let standby = standby(members);
+
+    // A leader without a vote still leads, and must not take itself out of the membership.
+    if !voters.contains(leader) && !standby.contains(leader) {
+        return Some(MembershipStep::HandOver { successors: voters & alive });
+    }
+
     if let Some(stranger) = learners.iter().find(|id| !nodes.contains_key(id) && !voters.contains(id)) {
         return Some(MembershipStep::Remove(*stranger));
     }
-    let standby = standby(members);
     if let Some(surplus) = learners.iter().find(|id| !standby.contains(id) && !voters.contains(id)) {
         return Some(MembershipStep::Retire(*surplus));
     }

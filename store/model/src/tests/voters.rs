@@ -80,10 +80,6 @@ impl Members {
                 self.learners.extend(self.voters.difference(voters));
                 self.learners.retain(|id| !voters.contains(id));
                 self.voters.clone_from(voters);
-                if !voters.contains(&self.leader) {
-                    // Any reachable voter can be elected.
-                    self.leader = *voters.intersection(&self.alive).next().expect("one that can lead");
-                }
                 self.gone.retain(|id| voters.contains(id));
             }
         }
@@ -317,6 +313,16 @@ fn those_who_do_not_vote_are_observers_once_there_are_many() {
     }
 }
 
+#[test]
+fn a_leader_without_a_vote_hands_over_before_it_leaves_the_membership() {
+    let led_by_a_learner = |nodes| members([nodes, &[3], &[1, 2], &[1, 2, 3]], 1).observers().limit(1);
+    let hand_over = Some(HandOver { successors: ids(&[3]) });
+
+    assert_eq!(next_step(&led_by_a_learner(&[1, 2, 3])), None);
+    assert_eq!(next_step(&led_by_a_learner(&[1, 2, 3]).voting(&[1, 2], Voting::Demoted)), hand_over);
+    assert_eq!(next_step(&led_by_a_learner(&[2, 3])), hand_over);
+}
+
 /// Returns whether a membership change can be committed.
 fn writes(members: &Members) -> bool {
     members.voters.intersection(&members.alive).count() >= quorum(members.voters.len())
@@ -324,7 +330,9 @@ fn writes(members: &Members) -> bool {
 
 /// Checks the invariants of every membership change.
 fn check_step(before: &Members, step: &MembershipStep) {
-    let Members { nodes, voters, learners, alive, gone, limit, .. } = before;
+    let Members { nodes, voters, learners, alive, gone, limit, leader, .. } = before;
+    assert!(![Retire(*leader), Remove(*leader)].contains(step), "the leader leaves: {before:?}");
+
     let Promote { voters: new } = step else { return };
     let what = || format!("{before:?} to {new:?}");
     assert!(new.iter().all(|id| voters.contains(id) || learners.contains(id) && alive.contains(id)), "{}", what());
