@@ -60,6 +60,27 @@ fn a_path_that_breaks_at_once_and_an_unconfirmed_host_are_the_last_choice() -> R
     })
 }
 
+#[test]
+fn a_broken_path_stays_the_last_choice_while_the_daemon_behind_it_is_down() -> Result<()> {
+    run(|cluster| {
+        cluster.cli(0).run("network create app")?;
+        let attach = |host: usize| Member::attach(cluster, host, NAMES[host], "app", "--alias site");
+        let _backends = [attach(0)?, attach(2)?];
+        create(cluster, "web --network app --select alias=site")?;
+
+        on_last_host(cluster, BLOCK)?;
+        wait_for("the broken path", SOON * 2, || has_state(cluster, 0, "w3", "unreachable"))?;
+
+        cluster.daemon(2).kill9()?;
+        elapse(DETECTION);
+        has_state(cluster, 0, "w3", "unreachable")?;
+
+        on_last_host(cluster, "delete table inet closed")?;
+        cluster.daemon(2).up()?;
+        wait_for("the mended path", SOON * 2, || has_state(cluster, 0, "w3", "ready"))
+    })
+}
+
 fn start_backends(cluster: &Cluster) -> Result<Vec<Member>> {
     cluster.cli(0).run("network create app --wait")?;
     let start = |host: usize| {

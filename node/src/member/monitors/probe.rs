@@ -9,6 +9,7 @@ use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::probe;
 use pontoon_store::model::id::{Mac, NodeId, Vni};
 use pontoon_store::model::level::CHECKSUM_PROBES;
+use pontoon_store::model::object::NodeState;
 use pontoon_store::tasks::Task;
 use tokio::time::{Instant, sleep};
 use tracing::debug;
@@ -115,7 +116,10 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
         return Ok(());
     }
 
-    let mut probed = paths::next_turn(member, |table| &mut table.plain, &without_outages(member, &targets(member)));
+    let running = without_outages(member, &targets(member));
+    let remembered = &running | &down_behind_broken_paths(member);
+    let mut probed = &paths::next_turn(member, |table| &mut table.plain, &remembered) & &running;
+
     for _ in 0..MISSES_FOR_UNREACHED {
         let times = times(member, names, &probed).await?;
         paths::record(member, |table| table.plain.note(&probed, &times));
@@ -131,6 +135,16 @@ pub(crate) async fn test(member: &Member, names: &KernelNames) -> Result<(), Ker
 
     *ended = Some(Instant::now());
     Ok(())
+}
+
+/// Returns the nodes whose path broke before their daemon failed. Only that daemon can show that the path works again.
+fn down_behind_broken_paths(member: &Member) -> BTreeSet<NodeId> {
+    let paths = member.paths();
+    let outages = paths.outages();
+    let state = member.replica();
+
+    let is_down = |id: &NodeId| state.nodes.get(id).is_some_and(|node| node.state == NodeState::Down);
+    paths.doubts().plain.into_iter().filter(|id| is_down(id) || outages.contains_key(id)).collect()
 }
 
 fn without_outages(member: &Member, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
