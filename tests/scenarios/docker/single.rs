@@ -14,6 +14,7 @@ use serde_json::Value;
 use super::blocks::{FULL_BLOCK, spares};
 use super::restarts::address;
 use super::{NEWEST, on_engines};
+use crate::services::traffic::{PORT, Server, Target};
 use crate::services::{items, mentions, shows};
 
 /// Time limit for a takeover, a boot, or the end of a removed container's role.
@@ -35,6 +36,15 @@ fn warns(cluster: &Cluster, host: usize, words: &[&str]) -> Result<()> {
     wait_for(&format!("a warning with {words:?}"), LATER, || {
         let warnings = &cluster.status(host)?["warnings"];
         ensure!(mentions(warnings, words), "{warnings}");
+        Ok(())
+    })
+}
+
+/// Waits until the database of a host has no link. The status shows a decision a moment before the kernel has it.
+fn loses_its_link(cluster: &Cluster, host: usize) -> Result<()> {
+    wait_for("the end of the database's link", Ledger::HEALING, || {
+        let links = cluster.engine(host).docker(&format!("exec {} ip link", Ledger::DB))?;
+        ensure!(links.contains("NO-CARRIER"), "{links}");
         Ok(())
     })
 }
@@ -133,11 +143,30 @@ fn a_choice_during_a_cut_outlasts_the_merge_of_a_new_project_before_release() ->
 
         cluster.drop_between(&[])?;
         warns(cluster, 0, &[&format!("{} on h1 waits", Ledger::DB)])?;
+        loses_its_link(cluster, 0)?;
         let size = ledgers[0].size()?;
 
         ledgers[1].compose(cluster, "restart")?;
         ledgers[1].serves(&BOTH, LATER)?;
         ledgers[0].is_untouched_since(size)
+    })
+}
+
+/// A client that remembers the MAC needs no answer to send more.
+#[test]
+fn no_datagram_reaches_a_waiting_database_from_its_own_host() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        let [_, new_db] = begin_on(cluster, 0)?;
+        new_db.compose(cluster, "up -d db")?;
+
+        let engine = cluster.engine(0);
+        let server = Server::start(&engine.netns(Ledger::DB)?, "old", PORT)?;
+        let old_db = Target::new(&engine.netns(Ledger::APP)?, &[address(cluster, 0, Ledger::DB)?], PORT);
+        old_db.answers()?;
+
+        cluster.cli(1).run("choose db")?;
+        loses_its_link(cluster, 0)?;
+        old_db.is_closed(&server)
     })
 }
 

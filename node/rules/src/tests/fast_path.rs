@@ -1,5 +1,7 @@
 //! Objects and steps of the fast path.
 
+use pontoon_model::workload::Workload;
+
 use super::*;
 use crate::dataplane::fast_path::{MAX_SHORTCUTS, data_paths};
 use crate::dataplane::naming::vxlan_name;
@@ -42,6 +44,21 @@ fn shortcuts_end_before_their_port_and_begin_after_the_new_port() {
     let shortcut = "fast path to 02:42:0a:00:01:0f of VNI 65537 (vx65537)";
     assert_eq!(steps.first(), Some(&format!("remove {shortcut}")));
     assert_eq!(steps.last(), Some(&format!("create {shortcut}")));
+}
+
+#[test]
+fn no_shortcut_leads_to_a_waiting_container() {
+    let mut state = small_state();
+    let endpoint = state.endpoints.get_mut(&EndpointId(11)).unwrap();
+    endpoint.engine_id = Some("e11".into());
+    let endpoint = endpoint.clone();
+    let shortcut = Key::Shortcut(state.networks[&endpoint.network].vni, endpoint.mac);
+
+    for (role, has_shortcut) in [("serving 1 db", true), ("waiting 1 db", false)] {
+        let labels = [("pontoon.single".into(), "true".into()), ("role.pontoon".into(), role.into())];
+        state.workloads.insert((endpoint.network, endpoint.id), Workload::of(&endpoint, labels.into(), false));
+        assert_eq!(want_if(true, &state).objects.contains_key(&shortcut), has_shortcut, "{role}");
+    }
 }
 
 #[test]

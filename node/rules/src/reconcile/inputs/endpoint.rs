@@ -34,7 +34,7 @@ pub(super) struct EndpointInputs {
     pub(super) mac: Mac,
     pub(super) addresses: Vec<IpAddr>,
     location: Location,
-    /// True if the fast path has an entry for the endpoint.
+    /// True if the fast path has room for the endpoint.
     has_shortcut: bool,
     /// `None`: the network has neither a policy nor multicast.
     pub(super) access: Option<Box<Access>>,
@@ -201,6 +201,12 @@ impl EndpointInputs {
         EndpointIdentity { vni: self.vni, mac: self.mac, addresses: &self.addresses }
     }
 
+    /// Returns whether the endpoint has a port on this host that must stay down.
+    fn is_closed(&self) -> bool {
+        let lacks_policy = self.access.as_deref().is_some_and(Access::is_closed);
+        self.interface().is_some_and(|interface| interface.waits || lacks_policy)
+    }
+
     /// Returns the sandbox on this host that has the endpoint's interface.
     pub(super) fn sandbox(&self) -> Option<&Sandbox> {
         Some(&self.interface()?.placement.as_ref()?.sandbox)
@@ -259,7 +265,9 @@ impl EndpointInputs {
         if let Some(access) = &self.access {
             access.add(part.table(Key::Guard), local.then_some(&port), self.identity());
         }
-        if self.has_shortcut {
+
+        // A shortcut leads past the port, also while the port is down.
+        if self.has_shortcut && !self.is_closed() {
             part.insert(Object::Shortcut(Shortcut { vni, mac, port, local }));
         }
         part
@@ -307,13 +315,12 @@ impl EndpointInputs {
         let mtu = interface.mtu;
         let container_end =
             |ifname, up| VethPeer { ifname, mac: self.mac, mtu, up, ipv6: ipv6_mode(self.addresses.iter(), mtu) };
-        let is_closed = interface.waits || self.access.as_deref().is_some_and(Access::is_closed);
 
         let mut veth = Veth {
             endpoint: self.id,
             network: Some(self.vni),
             sandbox: self.sandbox().cloned(),
-            port: Port { up: !is_closed, ..port(port_name, bridge_name(self.vni), mtu, false) },
+            port: Port { up: !self.is_closed(), ..port(port_name, bridge_name(self.vni), mtu, false) },
             peer: None,
             offer: None,
         };
