@@ -43,6 +43,7 @@ use crate::kernel;
 use crate::member::Member;
 use orphans::Orphans;
 use unconnected::Suspects;
+use unwanted::Removals;
 
 /// Delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -147,6 +148,7 @@ async fn session(sync: &EngineSync, left: &mut Option<Unattended>) -> Result<Inf
         scans: watcher.scans(),
         orphans: Orphans::new(Backoff::new(RETRY_DELAY, SCAN_INTERVAL)),
         suspects: Suspects::default(),
+        removals: Removals::default(),
         failed_steps: Backoff::new(RETRY_DELAY, SCAN_INTERVAL),
         withheld_until: None,
         next_removal: None,
@@ -191,6 +193,7 @@ struct Passes<'a> {
     scans: watch::Receiver<Scan>,
     orphans: Orphans,
     suspects: Suspects,
+    removals: Removals,
     /// Backoff of the steps. A changed step is tried at once.
     failed_steps: Backoff<EngineStep>,
     /// Time at which the engine gets the next withheld network.
@@ -220,7 +223,7 @@ impl Passes<'_> {
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan).await;
 
-            let needs_retry = unwanted::remove(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
+            let needs_retry = self.removals.complete(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
                 problems.push(format!("cannot complete the removal of a network: {error}"));
                 false
             });

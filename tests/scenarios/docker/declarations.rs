@@ -493,3 +493,28 @@ fn a_draft_that_docker_has_lost_frees_its_name_at_once_before_release() -> Resul
         shop.works_alone(cluster, &shop.serve(cluster)?)
     })
 }
+
+#[test]
+fn a_down_during_a_cut_outlasts_the_removed_containers_of_an_older_table_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let first = Shop::up(cluster, 0, "shop", "")?;
+        appears(cluster, 1, NETWORK)?;
+        let second = Shop::up(cluster, 1, "shop", "")?;
+
+        let mut older_table = Vec::new();
+        for entry in fs::read_dir(cluster.daemon(0).data_dir().join("table"))? {
+            let path = entry?.path();
+            older_table.push((fs::read(&path)?, path));
+        }
+        first.project.run("down")?;
+
+        cluster.drop_between(&CUT)?;
+        cluster.daemon(0).kill9()?;
+        older_table.iter().try_for_each(|(bytes, path)| fs::write(path, bytes))?;
+        second.project.run("down")?;
+
+        cluster.daemon(0).up()?;
+        cluster.drop_between(&[])?;
+        wait_for("the end of the network", Duration::from_secs(60), || agree_on(cluster, &[]))
+    })
+}

@@ -18,7 +18,7 @@ use crate::member::Member;
 use crate::member::endpoints::local::LocalEndpoints;
 
 /// Time before an orphan is removed: the engine may still be creating or removing the object.
-const ORPHAN_GRACE: Duration = Duration::from_secs(20);
+pub(super) const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 /// Maximum time from the creation of an endpoint to the start of its container: publishing a thousand ports takes most
 /// of a minute.
 const START_GRACE: Duration = Duration::from_secs(120);
