@@ -465,7 +465,10 @@ async fn remove_from_cluster(
     match remove_network(member, network.id, silent).await {
         Err(error) if error.is(Reason::NetworkInUse) => {
             keep(member, network, removal, &error);
-            if !is_routine && member.table().exists() && is_left_over(&member.view(), member.node(), network.id) {
+
+            // On a busy host, the stopped containers may be those that Compose has just removed.
+            let has_no_other_use = is_left_over(&member.view(), member.node(), network.id);
+            if removal == Removal::Named && member.table().exists() && has_no_other_use {
                 member.table().record(network.id, Event::Unwanted(true)).await?;
             }
             Ok(false)

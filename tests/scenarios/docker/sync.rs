@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 use super::names::{address, dns_client, resolves};
 use super::restarts::placed;
 use super::{CREATE, SOON, appears, disappears, knows_the_engines, on_engines, run_on};
+use crate::services::shows;
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 /// Pause between the writes of a busy cluster.
@@ -161,6 +162,19 @@ pub(super) fn deploy_on_both(cluster: &Cluster, name: &str, config: &Value) -> R
     appears(cluster, 1, name)?;
     cluster.engine(1).api(&format!("DELETE /networks/{name}"), &Value::Null)?;
     deploy(cluster, 1, name, config)
+}
+
+/// For the cluster, a busy engine's removed container looks like a stopped one.
+#[test]
+fn a_network_of_compose_goes_if_its_last_container_goes_late() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST], |cluster| {
+        deploy(cluster, 0, "app", &json!([]))?;
+        for line in ["stop -t 0 app0", "network rm app", "rm app0"] {
+            cluster.engine(0).docker(line)?;
+        }
+
+        shows(cluster, 0, "network ls", |answer| answer["networks"] == json!([]))
+    })
 }
 
 /// The report of the container's removal races with the report of the network's removal.

@@ -18,14 +18,14 @@ use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::containers::removal;
 
-/// Time in which a host that has returned can still report removed containers, as after its disk went back in time.
+/// Time in which a host can still report removed containers, because it is busy or its disk went back in time.
 const CORRECTION_TIME: Duration = ORPHAN_GRACE.saturating_add(SCAN_INTERVAL);
 
 /// The state of a user's wish to remove a network.
 enum Progress {
     /// The network is gone, or has got another use.
     Over,
-    /// The log has refused the removal, because the network is in use.
+    /// The log or the engine still has containers on the network.
     Refused,
     /// A change of the view or of the engine will tell when the removal is possible.
     Waiting,
@@ -118,7 +118,7 @@ async fn after_outage(sync: &EngineSync, network: &Network, seen: &SeenEngine) -
     }
 
     if is_named_by_container(network, seen) {
-        return Ok(Progress::Over);
+        return Ok(Progress::Refused);
     }
     propose(member, network.id, &BTreeSet::new()).await
 }
