@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::UdpSocket;
 use std::time::Duration;
-use std::{iter, thread};
+use std::{fs, iter, thread};
 
 use anyhow::{Result, anyhow, ensure};
 use pontoon_tests::lab::{Cluster, Docker, EngineKind, IMAGE};
@@ -86,6 +86,24 @@ fn the_first_datagram_of_an_allowed_job_arrives() -> Result<()> {
         let server = serve(cluster)?;
         (0..2).try_for_each(|host| only_allowed_datagrams_arrive(cluster.engine(host), &server))?;
         only_allowed_datagrams_arrive_at_a_boot(cluster, 1, &server)
+    })
+}
+
+#[test]
+fn the_log_names_a_host_that_is_too_slow_for_a_start_before_release() -> Result<()> {
+    on_engines(&[EngineKind::NEWEST; 2], |cluster| {
+        cluster.cli(0).run("network create app --label pontoon.policy=enforce --wait")?;
+        cluster.engine(1).docker(&format!("run -d --net app {IMAGE}"))?;
+        cluster.engine(0).docker(&format!("create --net app --name job {IMAGE}"))?;
+
+        cluster.daemon(1).pause()?;
+        cluster.engine(0).docker("start job")?;
+        cluster.daemon(1).resume()?;
+
+        let log = fs::read_to_string(cluster.daemon(0).log())?;
+        let warning = log.lines().find(|line| line.contains("may refuse the first packets"));
+        ensure!(warning.is_some_and(|line| line.ends_with(r#"hosts=["h2"]"#)), "{warning:?}");
+        Ok(())
     })
 }
 

@@ -10,11 +10,13 @@ use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Endpoint, NodeState};
 use pontoon_store::model::report::Row;
 use tokio::time::timeout;
+use tracing::warn;
 
 use crate::error::DaemonError;
 use crate::member::Member;
 
-/// Maximum delay of a start. Only a host that has just failed takes so long: a known outage delays nothing.
+/// Maximum delay of a start. Only a host that is overloaded or has just failed takes so long: a known outage delays
+/// nothing.
 const TIMEOUT: Duration = Duration::from_secs(3);
 /// Maximum number of nodes that are asked at a time.
 const MAX_CALLS: usize = 64;
@@ -26,10 +28,24 @@ pub(crate) async fn introduce(member: &Member, slot: &StoreSlot, endpoint: &Endp
     let Some(row) = table.holdings.get(&endpoint.network).and_then(|holding| holding.row(endpoint.id)) else { return };
     let request = &v1::InquireRequest { starting: Some(row.into()), ..v1::InquireRequest::default() };
 
+    let mut silent = nodes_to_ask(member, endpoint);
+    let ask = async |node| slot.inquire(node, request.clone(), TIMEOUT).await.map(|_| node);
+    let mut answers = stream::iter(silent.clone()).map(ask).buffer_unordered(MAX_CALLS);
+    let collect = async {
+        while let Some(answer) = answers.next().await {
+            if let Ok(node) = answer {
+                silent.remove(&node);
+            }
+        }
+    };
+
     // A silent host must not prevent a start.
-    let ask = async |node| drop(slot.inquire(node, request.clone(), TIMEOUT).await);
-    let calls = stream::iter(nodes_to_ask(member, endpoint)).for_each_concurrent(MAX_CALLS, ask);
-    let _ = timeout(TIMEOUT, calls).await;
+    let _ = timeout(TIMEOUT, collect).await;
+    if !silent.is_empty() {
+        let state = member.view();
+        let hosts: Vec<&String> = silent.iter().filter_map(|id| Some(&state.nodes.get(id)?.name)).collect();
+        warn!(endpoint = %endpoint.id, ?hosts, "these hosts may refuse the first packets of a starting container");
+    }
 }
 
 /// Returns this node, and the reachable nodes with a running container on the endpoint's network.
