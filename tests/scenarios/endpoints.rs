@@ -1,6 +1,8 @@
 //! Attaching and detaching containers, and the possible errors.
 
+use std::fs::File;
 use std::net::IpAddr;
+use std::thread;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
@@ -190,6 +192,48 @@ fn a_new_namespace_takes_the_name_of_a_vanished_one_at_once() -> Result<()> {
         let answer = cluster.cli(0).run(&line)?;
         ensure!(answer["endpoint"]["endpoint"]["addresses"][0] == before.addresses[0].to_string(), "{answer}");
         Ok(())
+    })
+}
+
+#[test]
+fn a_new_namespace_waits_for_the_teardown_of_its_deleted_namesake() -> Result<()> {
+    alone(|cluster| {
+        let (old, before) = cluster.attached(0, "web", "small")?;
+        let new = cluster.container(0, "successor")?;
+
+        // The open file delays the teardown, as a busy kernel does.
+        let last_user = File::open(old.netns.path())?;
+        old.netns.remove()?;
+
+        let cli = cluster.cli(0);
+        let line = format!("attach --network small --netns {} --name web", new.netns.path().display());
+        let attach = thread::spawn(move || cli.run(&line));
+        wait_for("the daemon to miss the file", Duration::from_secs(20), || {
+            let status = cluster.status(0)?.to_string();
+            ensure!(status.contains("cannot open the network namespace of container web"), "{status}");
+            Ok(())
+        })?;
+        drop(last_user);
+
+        let answer = attach.join().expect("the thread only runs a command")?;
+        ensure!(answer["endpoint"]["endpoint"]["addresses"][0] == before.addresses[0].to_string(), "{answer}");
+        Ok(())
+    })
+}
+
+#[test]
+fn a_deleted_namespace_that_is_still_in_use_keeps_its_name() -> Result<()> {
+    alone(|cluster| {
+        let (old, _) = cluster.attached(0, "web", "small")?;
+        let new = cluster.container(0, "successor")?;
+        let _user = File::open(old.netns.path())?;
+        old.netns.remove()?;
+
+        let line = format!("attach --network small --netns {} --name web", new.netns.path().display());
+        cluster.cli(0).refuses(&line, "ENDPOINT_NAME_TAKEN", &["detach"])?;
+
+        cluster.cli(0).run("detach --name web")?;
+        cluster.cli(0).run(&line).map(drop)
     })
 }
 

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
+use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::{ShellCommand, v1};
@@ -18,7 +19,7 @@ use pontoon_store::model::object::{Endpoint, EndpointState, Labels, Sandbox};
 use pontoon_store::model::owner::Owner;
 use pontoon_store::model::rejection::Reason;
 use pontoon_store::model::state::State;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tracing::warn;
 
 use super::ending::{end, end_later};
@@ -27,6 +28,10 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::kernel;
 use crate::member::{Member, objects};
 use crate::reconcile::PassReport;
+
+/// Maximum wait for the kernel to destroy a deleted namespace. A namespace that is still in use delays the refusal of
+/// its name by this time. The command waits for 60 s.
+const TEARDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Request to attach a network namespace.
 #[derive(Debug)]
@@ -80,6 +85,9 @@ pub(crate) async fn attach_with_labels(
         _ => refused.into(),
     })?;
     let sandbox = kernel::sandbox(&wanted.netns).map_err(|error| netns_error(&wanted.netns, &error))?;
+
+    // This wait must not use up the deadline of the write.
+    wait_for_deleted_namesake(member, &wanted).await?;
 
     // The guard lasts to the end of the attach. Without the guard, the collector would end the pending endpoint.
     let create = |deadline| create_endpoint(deadline, member, &wanted, &labels, &sandbox, origin);
@@ -140,6 +148,26 @@ async fn create_endpoint<'a>(
     Ok((created?, guard))
 }
 
+/// Returns the endpoint of an earlier attach with this name.
+fn namesake(member: &Member, network: NetworkId, name: &str) -> Option<Endpoint> {
+    let replica = member.replica();
+    replica.endpoint_named(network, member.node(), name).filter(|known| known.owner() == Owner::Attach).cloned()
+}
+
+/// Waits while the namespace with the wanted name has lost its file, but still exists. The kernel destroys a namespace
+/// in the background, after `ip netns del` has returned. Until then, the namespace looks like one that a process uses.
+async fn wait_for_deleted_namesake(member: &Member, wanted: &Attachment) -> Result<(), DaemonError> {
+    let network = objects::find_network(&member.replica(), &wanted.network).ok().map(|network| network.id);
+    let Some(namesake) = network.and_then(|network| namesake(member, network, &wanted.name)) else { return Ok(()) };
+
+    member.reconciler.pass_for([namesake.id]).await?;
+
+    // The end of the veth pair causes the next pass. A namespace that outlasts the wait keeps its name.
+    let mut passes = member.reconciler.status();
+    let _ = timeout(TEARDOWN_TIMEOUT, passes.wait_for(|pass| !pass.hidden.contains_key(&namesake.id))).await;
+    Ok(())
+}
+
 /// Ends the endpoint with this name if its namespace is gone. The collector may come too late for the successor.
 async fn end_vanished_namesake(
     member: &Member,
@@ -147,8 +175,7 @@ async fn end_vanished_namesake(
     name: &str,
     origin: Option<&Origin>,
 ) -> Result<(), DaemonError> {
-    let namesake = member.replica().endpoint_named(network, member.node(), name).cloned();
-    let Some(namesake) = namesake.filter(|known| known.owner() == Owner::Attach) else { return Ok(()) };
+    let Some(namesake) = namesake(member, network, name) else { return Ok(()) };
 
     // The view lacks the row if the collector has just removed it.
     let pass = member.reconciler.pass_for([namesake.id]).await?;
