@@ -198,6 +198,46 @@ fn refusals_are_recorded_and_a_full_set_still_rejects() {
 }
 
 #[test]
+fn a_packet_between_the_tables_does_not_leak_when_its_port_closes() {
+    Site::each(|mut site| {
+        let container = site.container(2);
+        let client = inside(&container, || UdpSocket::bind("[::]:0").unwrap());
+        let server = inside(&site.far, || UdpSocket::bind("[::]:16").unwrap());
+        server.set_read_timeout(Some(PATIENCE)).unwrap();
+        let send = |text: &str| FAR.map(|far| client.send_to(text.as_bytes(), (ip(far), 16)).unwrap());
+
+        site.bind(2, Enforce, &[("internet", "80")]);
+        assert!(FAR.iter().all(|far| reaches(&container, ip(far), "80")));
+
+        // Such a packet has met the old elements of the table for frames, and meets the new ones of the other table.
+        let table = site.host.names.egress_table();
+        site.host.netns.run(&format!("nft \"flush set inet {table} restricted4; flush set inet {table} restricted6\""));
+        send("forbidden");
+
+        site.bind(2, Enforce, &[("internet", "16/udp")]);
+        site.filter.repair().unwrap();
+        send("allowed");
+
+        for _ in FAR {
+            let mut text = [0; 16];
+            let length = server.recv(&mut text).unwrap();
+            assert_eq!(str::from_utf8(&text[..length]), Ok("allowed"));
+        }
+    });
+}
+
+#[test]
+fn a_traffic_class_of_the_host_is_no_ticket() {
+    let mut site = Site::new("pontoon_gw", false);
+    let open = site.container(3);
+    site.bind(2, Enforce, &[]);
+
+    let chain = "chain early { type filter hook prerouting priority -300; meta priority set 1:10 accept; }";
+    site.host.netns.run(&format!("nft \"table inet shaping {{ {chain}; }}\""));
+    assert!(FAR.iter().all(|far| reaches(&open, ip(far), "80")));
+}
+
+#[test]
 fn a_new_daemon_and_changes_of_rules_lose_and_leak_nothing() {
     let mut site = Site::new("docker_gwbridge", true);
     let container = site.container(2);

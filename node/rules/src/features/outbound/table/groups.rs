@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use pontoon_model::policy::{Target, Traffic};
 
 use super::change::Change;
-use super::rules::{EVERYTHING, IpVersion, PORTS, PROTOCOLS, RELEASED_PRIORITY, TO_HOST, TO_INTERNET, block_spans};
+use super::rules::{EVERYTHING, FIRST_NUMBER, IpVersion, PORTS, PROTOCOLS, TO_HOST, TO_INTERNET, block_spans};
 use crate::dataplane::ip_protocol::{ICMP, ICMPV6, VRRP};
 use crate::dataplane::nft::{Element, Elements, Value};
 use crate::features::outbound::rights::Rights;
@@ -44,7 +44,7 @@ impl Groups {
 
     /// Returns an unused number, for a group or as a ticket.
     pub(super) fn next_number(&mut self) -> Value {
-        self.last_number = self.last_number.wrapping_add(1).max(RELEASED_PRIORITY + 1);
+        self.last_number = self.last_number.wrapping_add(1) | FIRST_NUMBER;
         Value::Class(self.last_number)
     }
 

@@ -6,6 +6,7 @@
 //!
 //! inet     entry ───┬─ ticket and destination in @passed, or a reply: ACCEPT
 //!                   ├─ unknown port of a held bridge ─► hold: DROP
+//!                   ├─ ticket of a binding that has just ended: DROP
 //!                   └─► judge ─┬─ learned address ─────────────────────────┬─► ports ─► pass: into @passed, ACCEPT
 //!                              ├─► label, command: prefix, host, internet ─┘
 //!                              └─► refuse: record; then ACCEPT in an audit, or REJECT
@@ -42,7 +43,10 @@ const PASSED_OPTIONS: &str = "flags dynamic, timeout; timeout 2s";
 /// Rule for replies. No other packet passes by its flow, so a removed rule ends its connections.
 const ACCEPT_REPLY: &str = "meta priority set none ct direction reply ct state established accept";
 /// Priority of the frames of a released port, which is no ticket.
-pub(super) const RELEASED_PRIORITY: u32 = 1;
+const RELEASED_PRIORITY: u32 = 1;
+/// Lowest ticket, list or grant. The host's own rules may set a lower priority: administrators number their traffic
+/// classes below `8000:0`, where the kernel's automatic handles begin.
+pub(super) const FIRST_NUMBER: u32 = 0x8000_0000;
 /// Stands for all link-local addresses of a container.
 pub(super) const LINK_LOCAL: Ipv6Addr = Ipv6Addr::new(0xfe80, 0, 0, 0, 0, 0, 0, 0);
 /// Sources of a container's two lists, which are also the names of their chains.
@@ -250,8 +254,16 @@ fn gateway_chains(own_gateway: &str) -> String {
     // The address counts too, so a lost ticket opens nothing.
     let stranger = ["iifname @held goto hold", "goto sort"];
 
-    let from_gateway =
-        ["meta priority none goto stranger", &remembered(V4), &remembered(V6), ACCEPT_REPLY, "goto sort"];
+    let from_gateway = [
+        "meta priority none goto stranger",
+        &remembered(V4),
+        &remembered(V6),
+        &format!("meta priority & {:x}:0 == none meta priority set none goto sort", FIRST_NUMBER >> 16),
+        ACCEPT_REPLY,
+        "jump sort",
+        // A ticket without its address: the port has lost its binding while the packet was between the two tables.
+        "drop",
+    ];
 
     let entry = [
         // Connection tracking has joined the fragments, and no rule has translated the destination yet.

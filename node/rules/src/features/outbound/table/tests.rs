@@ -195,9 +195,9 @@ fn a_container_gets_a_new_ticket_only_if_a_learned_address_loses_a_port() {
 }
 
 #[test]
-fn the_numbers_skip_the_priorities_of_unknown_and_released_ports() {
+fn the_numbers_skip_the_priorities_of_other_ports_and_of_traffic_classes() {
     let mut groups = groups::Groups::new(u32::MAX - 1);
-    assert_eq!([(); 3].map(|()| groups.next_number()), [u32::MAX, 2, 3].map(Value::Class));
+    assert_eq!([(); 3].map(|()| groups.next_number()), [u32::MAX, 0x8000_0000, 0x8000_0001].map(Value::Class));
 }
 
 #[test]
