@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pontoon_tests::lab::OUTSIDE;
 use pontoon_tests::lab::far_side::{PORTS, Transport, private, public};
 use rand::prelude::*;
 
@@ -193,7 +194,8 @@ impl Model {
     pub(super) fn may_send(&self, call: Call, address: IpAddr, transport: Transport, port: u16) -> bool {
         let v6 = address.is_ipv6();
         let is_host = self.host.contains(&address);
-        let is_public = (public(0, v6)..=public(255, v6)).contains(&address);
+        // The name server gets an error of ICMP if an answer finds its socket closed.
+        let is_public = (public(0, v6)..=public(255, v6)).contains(&address) || address == OUTSIDE;
 
         let asked = (call.resolves && self.may_ask(call.client, call.name)).then_some(&call.name);
         let received = self.clients[call.client].received.iter().chain(asked).copied();
