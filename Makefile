@@ -221,7 +221,7 @@ check: ## Everything that must hold before a change goes in, as CI runs it
 
 # The same compiler makes the same bytes. No debug information: it would name folders.
 BPF := clang-14 -target bpf -O2 -Wall -Werror -I/usr/include/$(shell uname -m)-linux-gnu
-BPF_PROGRAMS := backstop card forward interlock steer
+BPF_PROGRAMS := backstop card forward interlock steer swap
 
 bpf: ## Compile the BPF programs (node/bpf) anew
 	@tests/setup.sh check

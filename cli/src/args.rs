@@ -334,7 +334,7 @@ pub(crate) enum NetworkCommand {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// Change the encryption, MTU, discovery, labels or description of a network, also while containers run
+    /// Change the encryption, MTU, interfaces, discovery, labels or description of a network, also while containers run
     Set(SetArgs),
     /// Remove unused networks
     #[command(visible_alias = "remove")]
@@ -374,6 +374,9 @@ pub(crate) struct CreateArgs {
     /// Block external traffic: containers reach only each other
     #[arg(long)]
     pub(crate) internal: bool,
+    /// Give each container one interface and one address, as on a bridge (Docker 28.1 or later)
+    #[arg(long, value_name = "on|off", num_args = 0..=1, require_equals = true, default_missing_value = "on", value_parser = switch)]
+    pub(crate) one_interface: Option<bool>,
     /// Carry multicast and broadcast between hosts; cannot be changed later
     #[arg(long)]
     pub(crate) multicast: bool,
@@ -422,6 +425,9 @@ pub(crate) struct SetArgs {
     /// replaces all prefixes; off ends the discovery
     #[arg(long, group = "change", value_name = "PREFIX|off", value_delimiter = ',')]
     pub(crate) discover: Vec<String>,
+    /// Give each container one interface and one address from its next start on
+    #[arg(long, group = "change", value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = switch)]
+    pub(crate) one_interface: Option<bool>,
     /// Switch the encryption of the traffic between hosts; on lowers the MTU if necessary
     #[arg(long, group = "change", value_name = "on|off", num_args = 0..=1, default_missing_value = "on", value_parser = switch)]
     pub(crate) encrypted: Option<bool>,

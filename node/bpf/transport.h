@@ -1,4 +1,4 @@
-// The transport header of a frame, for the backstop and the interlock.
+// The transport header of a frame, for the backstop, the interlock and the swap.
 
 #include <linux/bpf.h>
 #include <linux/if_ether.h>

@@ -9,6 +9,7 @@ pub(crate) mod dns;
 pub(crate) mod egress;
 pub(crate) mod encryption;
 pub(crate) mod movable;
+mod one_interface;
 pub(crate) mod policy;
 pub(crate) mod relay;
 pub(crate) mod services;
@@ -31,6 +32,7 @@ pub(crate) fn all(config: &Config, engine: &Arc<EngineFacts>) -> Features {
         // This gate begins the search for Docker's gateway port, which lasts 5 s. A gate that can hold Docker's `Join`
         // belongs above.
         egress.clone(),
+        Arc::new(one_interface::OneInterface::new(config, engine.clone(), egress.clone())),
         Arc::new(dns::Dns::new(config, engine.clone(), egress)),
         Arc::new(diagnosis::Diagnosis::default()),
         Arc::new(encryption::Encryption::default()),

@@ -13,6 +13,7 @@ use pontoon_tests::lab::{Cluster, Options, run_with};
 use pontoon_tests::wait_for;
 
 use self::acts::{Act, Administrator, Daemons};
+pub(crate) use self::site::Interfaces;
 use self::site::{Engine, SOON, Site};
 use self::table::Table;
 use self::traffic::{Guard, Traffic};
@@ -72,14 +73,19 @@ fn control(cluster: &mut Cluster, site: &Site, traffic: &mut Traffic) -> Result<
 
 /// Flushes the rules of hosts without an engine, half of the times without the daemons. `has_encryption`: the kernel has
 /// WireGuard.
-pub(crate) fn flush(times: usize, has_encryption: bool) -> Result<()> {
+pub(crate) fn flush(times: usize, interfaces: Interfaces, has_encryption: bool) -> Result<()> {
     let acts = both_ways(&[Act::FlushOften(times / 2), Act::ReloadNftables, Act::ReloadOwnTable]);
-    Site::run(Engine::Attach, has_encryption, None, |cluster, site| judge(cluster, site, &acts))
+    Site::run((Engine::Attach, interfaces), has_encryption, None, |cluster, site| judge(cluster, site, &acts))
 }
 
 #[test]
 fn no_guard_opens_at_a_flush() -> Result<()> {
-    flush(2, false)
+    flush(2, Interfaces::Two, false)
+}
+
+#[test]
+fn no_guard_opens_at_a_flush_with_one_interface() -> Result<()> {
+    flush(2, Interfaces::One, false)
 }
 
 /// Waits until the first host has this number of events about lapses of its firewall, and returns their texts.
@@ -122,36 +128,50 @@ fn a_flush_leaves_an_event_and_a_restart_leaves_none() -> Result<()> {
 
 #[test]
 fn no_guard_opens_at_a_hundred_flushes_before_release() -> Result<()> {
-    flush(100, false)
+    flush(100, Interfaces::Two, false)
 }
 
 /// Carries out each act on hosts with Docker. `has_encryption`: the kernel has WireGuard.
-pub(crate) fn act_with_docker(has_encryption: bool) -> Result<()> {
+pub(crate) fn act_with_docker(interfaces: Interfaces, has_encryption: bool) -> Result<()> {
     let firewalls = [Act::FlushIptables, Act::ReloadIptables, Act::Ufw, Act::Firewalld];
     let others = [Act::RestartEngine, Act::ConnectNetwork, Act::FillDisk];
     let mut acts = both_ways(&[&FLUSH_AND_RELOAD[..], &firewalls, &others].concat());
     acts.push((Act::RestartContainers, Daemons::Running));
 
-    Site::run(Engine::Docker, has_encryption, None, |cluster, site| judge(cluster, site, &acts))
+    Site::run((Engine::Docker, interfaces), has_encryption, None, |cluster, site| judge(cluster, site, &acts))
 }
 
 #[test]
 fn no_guard_opens_at_any_act_with_docker_before_release() -> Result<()> {
-    act_with_docker(false)
+    act_with_docker(Interfaces::Two, false)
+}
+
+#[test]
+fn no_guard_opens_at_any_act_with_docker_and_one_interface_before_release() -> Result<()> {
+    act_with_docker(Interfaces::One, false)
 }
 
 #[test]
 fn no_guard_opens_at_any_act_with_podman_before_release() -> Result<()> {
+    act_with_podman(Interfaces::Two)
+}
+
+#[test]
+fn no_guard_opens_at_any_act_with_podman_and_one_interface_before_release() -> Result<()> {
+    act_with_podman(Interfaces::One)
+}
+
+fn act_with_podman(interfaces: Interfaces) -> Result<()> {
     let others = [Act::RestartEngine, Act::ConnectNetwork, Act::ReloadNetworks];
     let mut acts = both_ways(&[&FLUSH_AND_RELOAD[..], &others].concat());
     acts.push((Act::RestartContainers, Daemons::Running));
 
-    Site::run(Engine::Podman, false, None, |cluster, site| judge(cluster, site, &acts))
+    Site::run((Engine::Podman, interfaces), false, None, |cluster, site| judge(cluster, site, &acts))
 }
 
 /// The flush shows that the interfaces of the old daemon have got the protection of the new daemon.
 #[test]
 fn no_guard_opens_at_the_upgrade_of_an_old_daemon() -> Result<()> {
     let acts = [(Act::Upgrade, Daemons::Stopped), (Act::FlushNftables, Daemons::Stopped)];
-    Site::run(Engine::Docker, false, Some(OLD), |cluster, site| judge(cluster, site, &acts))
+    Site::run((Engine::Docker, Interfaces::Two), false, Some(OLD), |cluster, site| judge(cluster, site, &acts))
 }

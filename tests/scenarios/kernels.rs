@@ -12,6 +12,7 @@ use pontoon_tests::wait_for;
 
 use crate::doctor::is_well;
 use crate::fast_path::{has_forwarded, takes};
+use crate::guards::Interfaces;
 use crate::services::{every_rule_works, items, mentions, shows};
 use crate::tunnels::forgery::forged_frame_arrives;
 use crate::tunnels::{OFF, ON, SOON, VNI, count_vxlan, on_the_lan, on_three_hosts, reaches, relay};
@@ -50,7 +51,7 @@ fn the_fast_card_works_or_gives_its_reason() -> Result<()> {
 
 #[test]
 fn no_guard_opens_at_a_hundred_flushes() -> Result<()> {
-    crate::guards::flush(100, true)
+    crate::guards::flush(100, Interfaces::Two, true)
 }
 
 #[test]
@@ -60,7 +61,17 @@ fn a_flowtable_of_the_host_closes_nothing() -> Result<()> {
 
 #[test]
 fn no_guard_opens_at_two_flushes() -> Result<()> {
-    crate::guards::flush(2, true)
+    crate::guards::flush(2, Interfaces::Two, true)
+}
+
+#[test]
+fn no_guard_opens_at_two_flushes_with_one_interface() -> Result<()> {
+    crate::guards::flush(2, Interfaces::One, true)
+}
+
+#[test]
+fn one_interface_leads_out_and_counts_its_bytes() -> Result<()> {
+    crate::one_interface::runtimes::with_cni()
 }
 
 #[test]

@@ -43,6 +43,7 @@ mod metrics;
 mod multicast;
 mod nat;
 mod observers;
+mod one_interface;
 mod packages;
 mod page;
 mod path_mtu;

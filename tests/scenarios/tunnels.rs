@@ -281,5 +281,5 @@ fn a_host_without_wireguard_is_told_and_refused() -> Result<()> {
 
 #[test]
 fn no_guard_opens_at_any_act_with_docker() -> Result<()> {
-    crate::guards::act_with_docker(true)
+    crate::guards::act_with_docker(crate::guards::Interfaces::Two, true)
 }

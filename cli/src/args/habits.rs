@@ -7,8 +7,17 @@ use pontoon_proto::JoinToken;
 use pontoon_proto::value::switch;
 
 /// Options that state a property. clap takes their value only after a `=`, and would take the next word for a name.
-const SWITCHES: [&str; 8] =
-    ["--encrypted", "--ipv4", "--ipv6", "--internal", "--voter-only", "--behind-nat", "--sticky", "--multicast"];
+const SWITCHES: [&str; 9] = [
+    "--encrypted",
+    "--ipv4",
+    "--ipv6",
+    "--internal",
+    "--voter-only",
+    "--behind-nat",
+    "--sticky",
+    "--multicast",
+    "--one-interface",
+];
 
 /// Start of each join token, in upper case.
 const TOKEN_PREFIX: &str = "PTN1-";

@@ -16,6 +16,9 @@ use crate::output::Output;
 use crate::render;
 use crate::session::{Kind, Session, Symbol};
 
+/// A daemon with this field knows the label of `--one-interface`.
+const ONE_INTERFACE: Symbol = Symbol("InspectNetworkResponse.one_interface");
+
 /// The label of a policy means nothing to a daemon without policies.
 const POLICIES: Symbol = Symbol("PolicyService");
 
@@ -48,6 +51,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         Symbol("CreateNetworkRequest.description").needed_by("--description", args.description.is_some()),
         Symbol("CreateNetworkRequest.multicast").needed_by("--multicast", args.multicast),
         Symbol("CreateNetworkRequest.discover").needed_by("--discover", has_prefix(&args.discover)),
+        ONE_INTERFACE.needed_by("--one-interface", args.one_interface == Some(true)),
         POLICIES.needed_by("a policy", args.labels.iter().any(|label| label.key == render::network::POLICY_LABEL)),
         EGRESS_RULES
             .needed_by("egress rules", args.labels.iter().any(|label| label.key == render::network::EGRESS_LABEL)),
@@ -67,7 +71,7 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
         mtu: args.mtu.unwrap_or_default(),
         vni: args.vni.unwrap_or_default(),
         internal: args.internal,
-        labels: map(&args.labels),
+        labels: map(&args.labels).into_iter().chain(interface_label(args.one_interface)).collect(),
         ipv6: args.ipv6,
         no_ipv4: !args.ipv4,
         force: args.force,
@@ -88,6 +92,11 @@ async fn create(args: &CreateArgs, session: &Session, output: &Output) -> Result
     output.warnings(&answer.warnings);
     output.warnings(mistaken_name(&args.name).as_slice());
     output.message(&answer, || line(answer.network.as_ref().map_or(&args.name, |network| &network.name)))
+}
+
+/// Returns the label that holds the value of `--one-interface`.
+fn interface_label(is_on: Option<bool>) -> Option<(String, String)> {
+    is_on.map(|is_on| ("pontoon.one-interface".to_owned(), is_on.to_string()))
 }
 
 /// Returns a warning for a name that the user may have meant as the value of an option, as in `--internal on`.
@@ -150,8 +159,11 @@ async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &O
 }
 
 async fn set(args: &SetArgs, session: &Session, output: &Output) -> Result<(), Failure> {
-    let (set_labels, remove_labels) = LabelChange::split(&args.labels);
+    let (mut set_labels, remove_labels) = LabelChange::split(&args.labels);
+    set_labels.extend(interface_label(args.one_interface));
+
     let options = [
+        ONE_INTERFACE.needed_by("--one-interface", args.one_interface == Some(true)),
         POLICIES.needed_by("a policy", set_labels.contains_key(render::network::POLICY_LABEL)),
         EGRESS_RULES.needed_by("egress rules", set_labels.contains_key(render::network::EGRESS_LABEL)),
         NEWER_VALUES.needed_by(NEW_SWITCH, set_labels.iter().any(|(key, value)| is_new_switch(key, value))),

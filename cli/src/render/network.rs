@@ -55,6 +55,7 @@ pub(crate) fn inspect(answer: &InspectNetworkResponse, now: Timestamp) -> String
         ("Labels", labels(&network.labels)),
         ("Created", since(network.created_ms, now)),
     ];
+    lines.extend(answer.one_interface.then(|| ("One interface", "yes".to_owned())));
     lines.extend(network.multicast.then(|| ("Multicast", "yes".to_owned())));
     lines.extend((!network.discover.is_empty()).then(|| ("Discovery", join(&network.discover))));
     lines.extend(network.labels.get(POLICY_LABEL).map(|mode| ("Policy", one_line(mode))));

@@ -213,6 +213,7 @@ fn one_network() {
     let gateway = Lease { address: "10.0.0.1".into(), name: "gateway".into(), ..Default::default() };
     let reservation = Lease { address: "10.0.0.9".into(), reserved_for: "db".into(), ..Default::default() };
     let answer = InspectNetworkResponse {
+        one_interface: false,
         waiting_for: Vec::new(),
         data_path: None,
         network: Some(network()),

@@ -43,6 +43,7 @@
 //! - [`guard`]: source addresses that each container may use
 //! - [`gateway`]: subnets and interfaces of the gateway bridge
 //! - [`runtime_ports`]: ports of `-p` for podman and CNI
+//! - `outer`: ports on a gateway bridge for the containers with one interface
 //! - [`fast_path`]: forwarding past the bridges
 //! - [`card`]: VXLAN past the host's stack
 //! - [`wireguard`]: tunnels of the encrypted networks
@@ -63,6 +64,8 @@ pub mod naming;
 pub mod nft;
 pub mod object;
 pub mod observed;
+#[doc(hidden)]
+pub mod outer;
 pub mod path_mtu;
 mod place;
 pub mod probe;

@@ -6,6 +6,7 @@
 //! - `egress`: egress rules, the connections that a container may make to the outside
 //! - [`movable`]: addresses that pass between containers
 //! - [`multicast`]: frames to all hosts
+//! - `one_interface`: containers that reach the outside through their overlay interface
 //! - [`discovery`]: the containers of all hosts, in the form of Docker's API
 //! - [`encryption`]: tunnel keys of this node, and its confirmations in switches of the encryption
 //! - [`relay`]: the choice between a direct tunnel and a relay, and hole punching
@@ -18,6 +19,8 @@ pub mod egress;
 pub mod encryption;
 pub mod movable;
 pub mod multicast;
+#[doc(hidden)]
+pub mod one_interface;
 pub mod policy;
 pub mod preflight;
 pub mod relay;

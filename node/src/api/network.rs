@@ -9,7 +9,7 @@ use ipnet::IpNet;
 use pontoon_proto::v1::network_service_server::NetworkService;
 use pontoon_proto::{v1, value};
 use pontoon_rules::engine::is_placeholder;
-use pontoon_rules::features::preflight;
+use pontoon_rules::features::{one_interface, preflight};
 use pontoon_store::model::command::{Command, CreateNetwork, Outcome, WantedSubnet};
 use pontoon_store::model::discovery;
 use pontoon_store::model::id::Vni;
@@ -136,6 +136,7 @@ impl NetworkService for Networks {
 
         Ok(Response::new(v1::InspectNetworkResponse {
             network: Some(network.into()),
+            one_interface: one_interface::is_wanted(network),
             endpoints: objects::with_dead_hosts(&member, endpoints),
             waiting_for: api::names(&state, network.switch.iter().flat_map(|switch| &switch.waiting)),
             data_path: data_paths(&member, &state).into_iter().find(|path| path.network == network.name),

@@ -2,13 +2,15 @@
 
 use std::net::IpAddr;
 
-use pontoon_rules::containers::table::Start;
+use pontoon_rules::containers::table::{Event, Start};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::{Chosen, chosen};
 use pontoon_rules::features::multicast;
+use pontoon_store::model::command::PlaceEndpoint;
 use pontoon_store::model::id::Mac;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::rejection::{Reason, Rejection};
+use pontoon_store::rt::spawn_blocking;
 use serde_json::{Value, json};
 use tracing::warn;
 
@@ -147,13 +149,49 @@ pub(super) async fn join(
     Ok(json!({ "InterfaceName": name, "Gateway": "", "StaticRoutes": routes, "DisableGatewayService": internal }))
 }
 
-/// Admits the gateway port of a container. Since version 28, an engine asks for the details of an endpoint when that
+/// Admits the gateway port of a container. Since version 28.1, an engine asks for the details of an endpoint when that
 /// port exists, and before the container's process starts.
 pub(super) async fn finish_join(daemon: &Daemon, request: &wire::EndpointRef) -> Result<(), DaemonError> {
     let Some(member) = daemon.try_member() else { return Ok(()) };
     let Ok(Some(endpoint)) = known_endpoint(&member, request) else { return Ok(()) };
 
+    if let Err(error) = place_for_ipv6(&member, &endpoint).await {
+        warn!(container = endpoint.name, %error, "the way out over IPv6 comes only after the container's start");
+    }
     life_cycle::admit(&member, feature::Start::of(&endpoint)).await
+}
+
+/// Makes a container's way out over IPv6 before its first packet. That way needs the placement, which the sync loop would
+/// record only after the start. The sync loop then adds the ports and the health.
+async fn place_for_ipv6(member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    let leads_out = member.view().networks.get(&endpoint.network).is_some_and(|network| !network.internal);
+    let needs_way = leads_out && endpoint.used_addresses().any(|address| address.is_ipv6());
+    let netns = member.local_endpoints.joined(&member.view()).remove(&endpoint.id).filter(|_| needs_way);
+    let (Some(netns), Some(engine_id), Some(container_id)) = (netns, &endpoint.engine_id, &endpoint.container_id)
+    else {
+        return Ok(());
+    };
+
+    // An older engine creates the namespace only after its last call.
+    let kernel = member.direct_kernel.clone();
+    let id = endpoint.id;
+    let Ok(Ok(Some((sandbox, ifname)))) = spawn_blocking(move || kernel.find(id, &netns)).await else { return Ok(()) };
+
+    let placed = PlaceEndpoint {
+        endpoint: id,
+        epoch: endpoint.epoch,
+        name: endpoint.name.clone(),
+        container_id: container_id.clone(),
+        aliases: endpoint.aliases.clone(),
+        sandbox,
+        ifname,
+        ports: Vec::new(),
+        service: endpoint.service.clone(),
+    };
+    member.table().record(endpoint.network, Event::Placed(engine_id.clone(), Box::new(placed))).await?;
+
+    member.reconciler.pass_for([id]).await?;
+    Ok(())
 }
 
 /// Returns the routes that a program needs if it joins a group as its first act. The engine fails on a route that

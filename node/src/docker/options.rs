@@ -3,6 +3,7 @@
 use pontoon_proto::ShellCommand;
 use pontoon_proto::value::{keyword, switch, trimmed};
 use pontoon_rules::engine::DISCOVER_OPTION;
+use pontoon_rules::features::one_interface;
 use pontoon_store::model::command::CreateNetwork;
 use pontoon_store::model::discovery::parse_prefixes;
 use pontoon_store::model::id::Vni;
@@ -14,7 +15,7 @@ use super::{DRIVER, DRIVER_MTU};
 use crate::error::DaemonError;
 
 /// Names of the user's `-o` options. docs/labels.md lists them.
-const OPTIONS: [&str; 6] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast", DISCOVER_OPTION];
+const OPTIONS: [&str; 7] = ["mtu", DRIVER_MTU, "vni", "encrypted", "multicast", DISCOVER_OPTION, one_interface::OPTION];
 
 /// Returns the settings that the options give to a new network.
 pub(crate) fn settings(options: &Map<String, Value>) -> Result<CreateNetwork, DaemonError> {
@@ -26,7 +27,11 @@ pub(crate) fn settings(options: &Map<String, Value>) -> Result<CreateNetwork, Da
         None => number_option(options, DRIVER_MTU)?,
     };
 
+    let interfaces = switch_of(options, one_interface::OPTION)?;
+    let label = interfaces.map(|is_on| (one_interface::LABEL.to_owned(), is_on.to_string()));
+
     Ok(CreateNetwork {
+        labels: label.into_iter().collect(),
         mtu,
         vni: vni.map(parse_vni).transpose()?,
         encrypted: switch_of(options, "encrypted")?,
@@ -63,7 +68,8 @@ fn check_option_names(options: &Map<String, Value>) -> Result<(), DaemonError> {
     let Some(unknown) = options.keys().find(|name| !OPTIONS.contains(&name.as_str())) else { return Ok(()) };
 
     let message = format!("the network driver {DRIVER} has no option {unknown:?}");
-    let hint = "use -o mtu=N, -o vni=N, -o encrypted, -o multicast, -o discover=PREFIX, or these keys in driver_opts";
+    let hint = "use -o one-interface, -o mtu=N, -o vni=N, -o encrypted, -o multicast, -o discover=PREFIX, or these keys \
+                in driver_opts";
     Err(DaemonError::new(Reason::InvalidName, message, hint))
 }
 

@@ -26,6 +26,7 @@ use tracing::{debug, warn};
 use super::{DRIVER, UNANSWERED, endpoint, ipam, network};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind, shortened};
+use crate::member::life_cycle;
 pub(crate) use listener::PluginListener;
 use releases::Releases;
 use replay::Replay;
@@ -260,6 +261,9 @@ async fn dispatch(driver: &Driver, method: &str, body: &[u8], caller: Option<i32
         // A daemon that fails to resume must not have asked for a replay, because the replay would fail.
         "IpamDriver.GetCapabilities" => {
             replay.begin();
+            if let Some(member) = daemon.try_member() {
+                life_cycle::before_engine_starts(&member).await;
+            }
             json!({ "RequiresMACAddress": false, "RequiresRequestReplay": true })
         }
         "IpamDriver.ReleasePool" => ipam::release_pool(daemon, read(method, body)?).await.map(empty)?,

@@ -20,6 +20,7 @@ use pontoon_rules::engine::networks::{NetworkEvent, NetworkPlan};
 use pontoon_rules::engine::{EngineStep, gateway_subnet, named_networks};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
+use pontoon_store::model::container::Health;
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::object::{Endpoint, Placement};
 use pontoon_store::model::rejection::Reason;
@@ -482,20 +483,24 @@ async fn placement(
     endpoint: &Endpoint,
     container_id: &str,
 ) -> Result<Option<Placement>, SyncError> {
-    if let Some(known) = &endpoint.placement {
-        return Ok(Some(known.clone()));
+    // The driver can have placed a starting container, without a look at its sysctls.
+    let known = endpoint.placement.clone();
+    if known.is_some() && endpoint.service.health != Some(Health::Starting) {
+        return Ok(known);
     }
-    let Some(container) = scan.inspections.of(engine, container_id).await? else { return Ok(None) };
+    let Some(container) = scan.inspections.of(engine, container_id).await? else { return Ok(known) };
     let netns = container.network_settings.sandbox_key.clone();
     if netns.is_empty() {
-        return Ok(None);
+        return Ok(known);
     }
 
     let has_own_probing = container.host_config.sysctls.contains_key("net.ipv4.tcp_mtu_probing");
     let kernel = sync.member.direct_kernel.clone();
     let id = endpoint.id;
     let found = spawn_blocking(move || find_interface(&*kernel, id, &netns, has_own_probing)).await;
-    found.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()))
+    let found = found.unwrap_or_else(|error| std::panic::resume_unwind(error.into_panic()));
+
+    if known.is_some() { Ok(known) } else { found }
 }
 
 /// Finds an endpoint's interface in a container, and enables MTU probing there unless the user has set a value. Blocks.

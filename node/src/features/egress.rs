@@ -389,6 +389,23 @@ impl Egress {
             || all.iter().any(|own| self.known.lock().editions.enforces(own.network))
     }
 
+    /// Binds a port that has just appeared for a container. Fails if the container is enforced, and the port is not
+    /// filtered. Blocks.
+    pub(super) fn filter_new_port(
+        &self,
+        member: &Member,
+        mut endpoints: impl Iterator<Item = EndpointId>,
+    ) -> Result<(), DaemonError> {
+        if self.member_in_need().is_none() {
+            return Ok(());
+        }
+
+        match self.make_pass(member, Extent::Ports) {
+            Err(error) if endpoints.any(|endpoint| self.is_enforced(endpoint)) => Err(error),
+            _ => Ok(()),
+        }
+    }
+
     /// Follows the kernel's ports now. The status shows a failure.
     async fn refresh(self: &Arc<Self>) {
         let _ = self.pass(Extent::Ports).await;

@@ -25,6 +25,10 @@ pub(super) const PROTOCOL: u8 = 0x70;
 /// Metric of the kernel's routes to the IPv6 subnets of an interface (linux/ipv6_route.h).
 const IP6_RT_PRIO_ADDRCONF: u32 = 256;
 
+// Sizes of the headers of IP and TCP without options, in bytes.
+const TCP_IPV4_HEADERS: u32 = 40;
+const TCP_IPV6_HEADERS: u32 = 60;
+
 /// Address as reported by the kernel.
 #[derive(Debug, Clone)]
 pub(super) struct SeenAddress {
@@ -54,6 +58,13 @@ pub(super) struct SeenRoute {
     pub(super) ours: bool,
     /// True if the kernel created the route from a router advertisement or a redirect.
     pub(super) advertised: bool,
+}
+
+impl SeenRoute {
+    /// Returns whether a route of the host is ours, and leads to a container with one interface or to its gateway.
+    pub(super) fn is_to_container(&self) -> bool {
+        self.ours && self.destination.is_some_and(|to| to.prefix_len() == to.max_prefix_len())
+    }
 }
 
 pub(super) fn family_of(address: IpAddr) -> AddressFamily {
@@ -229,21 +240,51 @@ fn route(index: u32, family: AddressFamily, protocol: RouteProtocol, scope: Rout
     message
 }
 
-fn default_route(index: u32, wanted: &Route) -> RouteMessage {
-    let family = if wanted.family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
-    let mut message = route(index, family, RouteProtocol::from(PROTOCOL), RouteScope::Universe, wanted.metric);
-    message.attributes.extend(wanted.gateway.map(|gateway| RouteAttribute::Gateway(gateway.into())));
+fn default_route(index: u32, family: Family, gateway: Option<IpAddr>, metric: u32) -> RouteMessage {
+    let family = if family == Family::V4 { AddressFamily::Inet } else { AddressFamily::Inet6 };
+    let mut message = route(index, family, RouteProtocol::from(PROTOCOL), RouteScope::Universe, metric);
+    message.attributes.extend(gateway.map(|gateway| RouteAttribute::Gateway(gateway.into())));
     message
+}
+
+/// `ip route replace default via GATEWAY dev NAME metric METRIC proto 112 [advmss N]`. `path_mtu`: the MTU behind the
+/// gateway, if lower than that of the interface. Unlike a route's own MTU, the size of segments does no harm if the
+/// interface shrinks later.
+pub(super) fn set_default_route(
+    netlink: &mut Netlink,
+    index: u32,
+    gateway: IpAddr,
+    metric: u32,
+    path_mtu: Option<u32>,
+) -> Result<(), Refusal> {
+    let headers = if gateway.is_ipv4() { TCP_IPV4_HEADERS } else { TCP_IPV6_HEADERS };
+    let segment = path_mtu.map(|mtu| RouteMetric::Advmss(mtu.saturating_sub(headers)));
+
+    let mut message = default_route(index, Family::of(gateway), Some(gateway), metric);
+    message.attributes.extend(segment.map(|segment| RouteAttribute::Metrics(vec![segment])));
+    netlink.run(netlink.handle.route().add(message).replace().execute())
+}
+
+/// `ip route del default dev NAME metric METRIC proto 112`
+pub(super) fn delete_default_route(
+    netlink: &mut Netlink,
+    index: u32,
+    family: Family,
+    metric: u32,
+) -> Result<(), Refusal> {
+    netlink.run(netlink.handle.route().del(default_route(index, family, None, metric)).execute())
 }
 
 /// `ip route replace default via GATEWAY dev NAME metric METRIC proto 112`
 pub(super) fn set_route(netlink: &mut Netlink, index: u32, route: &Route) -> Result<(), Refusal> {
-    netlink.run(netlink.handle.route().add(default_route(index, route)).replace().execute())
+    let message = default_route(index, route.family, route.gateway, route.metric);
+    netlink.run(netlink.handle.route().add(message).replace().execute())
 }
 
 /// `ip route del default via GATEWAY dev NAME metric METRIC proto 112`
 pub(super) fn delete_route(netlink: &mut Netlink, index: u32, route: &Route) -> Result<(), Refusal> {
-    netlink.run(netlink.handle.route().del(default_route(index, route)).execute())
+    let message = default_route(index, route.family, route.gateway, route.metric);
+    netlink.run(netlink.handle.route().del(message).execute())
 }
 
 /// Returns the metric that the kernel gives to a connected route.

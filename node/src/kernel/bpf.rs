@@ -1,10 +1,14 @@
 //! Loader of the BPF programs in `node/bpf`.
 
+use std::error::Error;
 use std::sync::LazyLock;
 
 use aya::programs::{ProgramError, ProgramFd, SchedClassifier};
 use aya::{Ebpf, EbpfError, EbpfLoader};
 use parking_lot::Mutex;
+
+/// Failure of BPF or of netlink.
+pub(super) type Failure = Box<dyn Error + Send + Sync>;
 
 /// Flag for a write to a map: creates the element, or replaces the element's value (linux/bpf.h).
 pub(super) const BPF_ANY: u64 = 0;

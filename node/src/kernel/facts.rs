@@ -47,7 +47,7 @@ pub fn facts_now(names: &KernelNames, before: &HostFacts, vtep: Option<IpAddr>) 
 }
 
 /// Collects facts about the calling thread's host. `opened`: interfaces on which we enabled forwarding. `vtep`: data
-/// address, to find the underlay's interface. Omits the daemon's own routing table.
+/// address, to find the underlay's interface. Omits the daemon's own routes.
 pub(super) fn gather(
     host: &mut Netlink,
     names: &KernelNames,
@@ -57,7 +57,7 @@ pub(super) fn gather(
 ) -> Result<(HostFacts, SidePaths), KernelError> {
     let addresses = address::list(host).map_err(KernelError::netlink("list the host's addresses"))?;
     let mut routes = address::list_all_routes(host, None).map_err(KernelError::netlink("list the host's routes"))?;
-    routes.retain(|route| route.table != Some(names.group()));
+    routes.retain(|route| route.table != Some(names.group()) && !route.is_to_container());
     let (mut main_routes, other_routes): (Vec<_>, Vec<_>) = routes.into_iter().partition(|route| route.table.is_none());
 
     // The host has an interface with a link-local address and route for each container of Docker.

@@ -7,13 +7,12 @@ use std::path::Path;
 use std::{fs, io};
 
 use ipnet::IpNet;
-use netlink_packet_route::RouteNetlinkMessage;
-use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use netlink_sys::protocols::NETLINK_ROUTE;
 use netlink_sys::{Socket, SocketAddr};
 use nix::errno::Errno;
 use nix::sys::socket::{MsgFlags, recv};
 use pontoon_rules::dataplane::gateway::DOCKER_GATEWAY;
+use pontoon_rules::dataplane::outer::docker_port_of;
 use pontoon_rules::features::egress::ports::{SeenPort, SeenPorts, Sender, WayOut};
 use pontoon_store::model::object::Sandbox;
 use rtnetlink::MulticastGroup;
@@ -24,8 +23,9 @@ use super::error::{KernelError, Refusal};
 use super::facts::{is_default, is_local};
 use super::link::{self, Link};
 use super::netns::{self, Namespace, SANDBOX_ENTRIES, open_sandbox};
-use super::socket::Netlink;
-use super::watch::register;
+use super::outer_port::Record;
+use super::socket::{MAX_DATAGRAM_BYTES, Netlink};
+use super::watch::{changed_links, register};
 
 fn open_host() -> Result<Netlink, KernelError> {
     Netlink::open().map_err(|error| KernelError::netlink("open a netlink socket")(error.into()))
@@ -65,11 +65,11 @@ pub(crate) fn read(gateway: &str, restricted: &BTreeSet<String>, before: &SeenPo
         let SeenPort { mut netns, mut sender } = before.docker.get(&link.name).cloned().unwrap_or_default();
 
         // The host's kernel tells the namespace of the other end. A container could forge an index or a MAC.
-        if let (None, Some(id)) = (&netns, link.peer_netns) {
+        if let (None, Some(id), None) = (&netns, link.peer_netns, docker_port_of(&link.name)) {
             netns = free.get_or_insert_with(|| sandboxes_by_id(&mut host, restricted, &taken)).get(&id).cloned();
         }
         if let Some(netns) = netns.as_ref().filter(|netns| sender.is_none() && restricted.contains(*netns)) {
-            sender = read_sender(netns, link);
+            sender = Record::of_port(link).or_else(|| read_sender(netns, link)).map(unconfirmed);
         }
         docker.insert(link.name.clone(), SeenPort { netns, sender });
     }
@@ -91,34 +91,21 @@ fn sandboxes_by_id(
     all.filter(|netns| !taken.contains(netns)).filter_map(|netns| Some((namespace_id(host, &netns)?, netns))).collect()
 }
 
-/// Returns the id that the host has given to a namespace: `ip netns list-id`.
 fn namespace_id(host: &mut Netlink, path: &str) -> Option<i32> {
-    let file = netns::open(Path::new(path)).ok()?;
-    let mut request = NsidMessage::default();
-    request.attributes.push(NsidAttribute::Fd(file.as_raw_fd().try_into().ok()?));
-
-    let RouteNetlinkMessage::NewNsId(answer) = host.get(RouteNetlinkMessage::GetNsId(request)).ok()?? else {
-        return None;
-    };
-    answer.attributes.into_iter().find_map(|attribute| match attribute {
-        NsidAttribute::Id(id @ 0..) => Some(id),
-        _ => None,
-    })
+    netns::id_of(host, &netns::open(Path::new(path)).ok()?)
 }
 
 /// Reads the other end of a port. Docker sets that end up after its MAC and its addresses.
-fn read_sender(netns: &str, port: &Link) -> Option<Sender> {
+fn read_sender(netns: &str, port: &Link) -> Option<Record> {
     let mut inside = Namespace::open(Path::new(netns)).ok()?.netlink;
     inside.limit(SANDBOX_ENTRIES);
+
     let peer = link::at(&mut inside, port.peer_index?).ok()?.filter(|peer| peer.up)?;
+    Record::of_interface(&mut inside, &peer).ok()?
+}
 
-    let listed = address::list_on(&mut inside, peer.index).ok()?;
-    let usable = || listed.iter().filter(|seen| seen.index == peer.index && !is_local(seen.address));
-    let first = |is_ipv4| usable().map(|seen| seen.address.addr()).find(|address| address.is_ipv4() == is_ipv4);
-    let addresses: Vec<IpAddr> = [true, false].into_iter().filter_map(first).collect();
-
-    let mac = peer.mac?.bytes();
-    (!addresses.is_empty()).then_some(Sender { mac, addresses, is_confirmed: false })
+fn unconfirmed(Record { mac, prefixes }: Record) -> Sender {
+    Sender { mac: mac.bytes(), addresses: prefixes.iter().map(IpNet::addr).collect(), is_confirmed: false }
 }
 
 /// The addresses of a host and of its neighbours, without the link-local ones.
@@ -135,7 +122,8 @@ pub(crate) fn host_addresses() -> Result<HostAddresses, KernelError> {
     let routes = address::list_routes(&mut host, None).map_err(KernelError::netlink("list the host's routes"))?;
 
     let own = || addresses.iter().map(|seen| seen.address).filter(|address| !is_local(*address));
-    let direct = routes.iter().filter(|route| route.gateway.is_none()).filter_map(|route| route.destination);
+    let direct = routes.iter().filter(|route| route.gateway.is_none() && !route.is_to_container());
+    let direct = direct.filter_map(|route| route.destination);
     let on_link = own().map(|address| address.trunc()).chain(direct).filter(|net| !is_local(*net) && !is_default(*net));
 
     Ok(HostAddresses { own: own().map(|address| address.addr()).collect(), on_link: on_link.collect() })
@@ -180,16 +168,33 @@ impl LinkEvents {
 
     /// Waits for an event, and discards all queued events. Cancel-safe.
     pub(crate) async fn changed(&self) -> io::Result<()> {
+        self.drain(&mut [0], |_| {}).await.map(drop)
+    }
+
+    /// Waits for an event, and returns the names of the links in all queued events. `None`: the socket has lost events.
+    /// Cancel-safe.
+    pub(crate) async fn changed_names(&self) -> io::Result<Option<BTreeSet<String>>> {
+        let mut names = BTreeSet::new();
+        let mut buffer = vec![0; MAX_DATAGRAM_BYTES];
+
+        let is_complete = self.drain(&mut buffer, |datagram| names.extend(changed_links(datagram))).await?;
+        Ok(is_complete.then_some(names))
+    }
+
+    /// Waits for an event, and passes all queued datagrams to `take`. Returns false if the socket has lost events.
+    async fn drain(&self, buffer: &mut [u8], mut take: impl FnMut(&[u8])) -> io::Result<bool> {
         let mut ready = self.0.readable().await?;
+        let mut is_complete = true;
         loop {
-            match recv(self.0.as_raw_fd(), &mut [0], MsgFlags::MSG_DONTWAIT) {
-                Ok(_) | Err(Errno::ENOBUFS) => {}
+            match recv(self.0.as_raw_fd(), buffer, MsgFlags::MSG_DONTWAIT) {
+                Ok(length) => take(&buffer[..length]),
+                Err(Errno::ENOBUFS) => is_complete = false,
                 Err(Errno::EAGAIN) => break,
                 Err(errno) => return Err(errno.into()),
             }
         }
 
         ready.clear_ready();
-        Ok(())
+        Ok(is_complete)
     }
 }

@@ -1,10 +1,7 @@
 //! The BPF programs that keep enforced containers closed while the egress tables are missing or outdated
 //! (`node/bpf/interlock.c`). The interfaces keep the programs and their maps, so all outlast the daemon without a pin.
 
-mod hooks;
-
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error;
 use std::fs::File;
 use std::net::IpAddr;
 
@@ -15,17 +12,14 @@ use pontoon_rules::dataplane::gateway::DOCKER_GATEWAY;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::features::egress::table::{InterlockPlan, PortEntry, Tickets};
 
-use self::hooks::Hooks;
-use super::bpf::{self, BPF_ANY};
-use super::fast_path::filter::Hook;
+use super::bpf::{self, BPF_ANY, Failure};
+use super::fast_path::filter::{Filter, Hook};
+use super::hooks::Hooks;
 use super::link::{self, Link};
 use super::{netns, sysctl};
 
 /// The programs, compiled by `make bpf`. Aligned, because the loader reads the bytes as ELF structures.
 static OBJECT: &[u8] = aya::include_bytes_aligned!("../../bpf/interlock.o");
-
-/// Failure of BPF or of netlink.
-pub(super) type Failure = Box<dyn Error + Send + Sync>;
 
 /// `struct interface`, as words of four bytes: `enum role`, ticket, MAC with two zeros, IPv4 address, IPv6 address.
 type InterfaceValue = [[u8; 4]; 9];
@@ -70,7 +64,7 @@ impl Interlock {
     /// Loads the programs for the gateway bridges of a namespace. The tickets of an earlier daemon stay valid.
     pub(super) fn load(namespace: &File, names: &KernelNames) -> Result<Self, Failure> {
         let mut object = bpf::load(OBJECT)?;
-        let mut hooks = netns::socket_in(namespace, Hooks::open)?;
+        let mut hooks = netns::socket_in(namespace, || Hooks::open(Filter::Interlock))?;
         let inherited = inside(namespace, || inherited_tickets(&mut hooks, names))?;
 
         let mut interlock = Self {
@@ -242,7 +236,7 @@ impl Interlock {
 /// Detaches the programs of any daemon from the gateway bridges of a namespace.
 pub(super) fn remove(namespace: &File, names: &KernelNames) -> Result<(), Failure> {
     inside(namespace, || {
-        let mut hooks = Hooks::open()?;
+        let mut hooks = Hooks::open(Filter::Interlock)?;
 
         for Gateway { bridge, ports } in gateways(&mut hooks, names)? {
             // Without the programs of the ports, a hold would stop the released ports too.

@@ -34,6 +34,8 @@ pub(super) const NO_MASTER: u32 = 0;
 pub(super) struct Link {
     pub(super) index: u32,
     pub(super) name: String,
+    /// Description. Empty if the link has none.
+    pub(super) alias: String,
     pub(super) mac: Option<Mac>,
     pub(super) mtu: u32,
     pub(super) up: bool,
@@ -65,6 +67,7 @@ impl Link {
         let mut link = Self {
             index: message.header.index,
             name: String::new(),
+            alias: String::new(),
             mac: None,
             mtu: 0,
             up: flags.contains(LinkFlags::Up),
@@ -84,6 +87,7 @@ impl Link {
         for attribute in message.attributes {
             match attribute {
                 LinkAttribute::IfName(name) => link.name = name,
+                LinkAttribute::IfAlias(alias) => link.alias = alias,
                 LinkAttribute::Address(bytes) => link.mac = bytes.try_into().ok().and_then(Mac::new),
                 LinkAttribute::Mtu(mtu) => link.mtu = mtu,
                 LinkAttribute::Controller(index) => link.master = (index != NO_MASTER).then_some(index),
@@ -146,6 +150,11 @@ impl Link {
         self.is(&InfoKind::Bridge) && self.group == group
     }
 
+    /// Returns whether the link is an end of an outer port. The daemon's interface group marks both ends.
+    pub(super) fn is_outer_port(&self, group: u32) -> bool {
+        self.is(&InfoKind::Veth) && self.group == group
+    }
+
     fn take_info(&mut self, infos: Vec<LinkInfo>) {
         for info in infos {
             match info {
@@ -201,6 +210,7 @@ pub(super) fn new_port() -> Vec<InfoBridgePort> {
 /// Settings to change on a link. `None` and empty fields stay unchanged.
 #[derive(Debug, Default)]
 pub(super) struct Settings {
+    pub(super) alias: Option<String>,
     pub(super) mac: Option<Mac>,
     pub(super) mtu: Option<u32>,
     /// Index of the bridge. [`NO_MASTER`] removes the link from its bridge.
@@ -304,6 +314,20 @@ pub(super) fn add_veth(netlink: &mut Netlink, port: &Port, peer: &VethPeer, sand
     make(netlink, link.set_info_data(InfoData::Veth(other)).build())
 }
 
+/// `ip link add NAME group GROUP mtu N type veth peer name NAME netns OURS group GROUP address MAC mtu MAX`
+pub(super) fn add_outer_port(
+    host: &mut Netlink,
+    inner: &VethPeer,
+    mtu: u32,
+    group: u32,
+    overlay: RawFd,
+) -> Result<(), Refusal> {
+    let other = LinkUnspec::new_with_name(&inner.ifname).setns_by_fd(overlay).link_group(group);
+    let other = InfoVeth::Peer(other.address(inner.mac.bytes().to_vec()).mtu(inner.mtu).build());
+    let link = LinkVeth::new(&inner.ifname, &inner.ifname).link_group(group).mtu(mtu);
+    make(host, link.set_info_data(InfoData::Veth(other)).build())
+}
+
 /// `ip link set dev OLD down; ip link set dev OLD name NEW`. Linux before 6.2 cannot rename an interface that is up.
 pub(super) fn rename(netlink: &mut Netlink, index: u32, name: &str) -> Result<(), Refusal> {
     for link in [LinkUnspec::new_with_index(index).down(), LinkUnspec::new_with_index(index).name(name)] {
@@ -331,7 +355,7 @@ impl RefusedSetting {
     }
 }
 
-/// `ip link set dev NAME [address MAC] [mtu N] [addrgenmode none] [master BRIDGE] [type bridge …] [type bridge_slave …]
+/// `ip link set dev NAME [alias TEXT] [address MAC] [mtu N] [addrgenmode none] [master BRIDGE] [type bridge …] [type bridge_slave …]
 /// [type vxlan …] [up|down]`. Sends a separate request for each setting, and continues after a refusal. rtnetlink's `set`
 /// would silently ignore the options of a link kind.
 pub(super) fn set(netlink: &mut Netlink, index: u32, settings: Settings) -> Vec<RefusedSetting> {
@@ -345,6 +369,12 @@ pub(super) fn set(netlink: &mut Netlink, index: u32, settings: Settings) -> Vec<
         }
     }
     refused
+}
+
+/// Like [`set`], but returns the first refusal as an error.
+pub(super) fn set_all(netlink: &mut Netlink, link: &Link, settings: Settings) -> Result<(), KernelError> {
+    let first = set(netlink, link.index, settings).into_iter().next();
+    first.map_or(Ok(()), |refused| Err(refused.into_error(format_args!("{}", link.name))))
 }
 
 const ADDRGENMODE: &str = "addrgenmode";
@@ -364,6 +394,9 @@ fn changes(index: u32, settings: Settings) -> Vec<Change> {
     let mut changes = Vec::new();
     let mut add = |setting, request| changes.push(Change { setting, request });
 
+    if let Some(alias) = settings.alias {
+        add("alias", link().append_extra_attribute(LinkAttribute::IfAlias(alias)).build());
+    }
     if let Some(mac) = settings.mac {
         add("address", link().address(mac.bytes().to_vec()).build());
     }

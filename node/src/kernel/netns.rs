@@ -9,6 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicI32, Ordering};
 
+use netlink_packet_route::RouteNetlinkMessage;
+use netlink_packet_route::nsid::{NsidAttribute, NsidMessage};
 use nix::mount::{MntFlags, MsFlags, mount, umount2};
 use nix::sched::{CloneFlags, setns, unshare};
 use nix::sys::statfs::fstatfs;
@@ -176,6 +178,20 @@ pub(super) fn key(file: &File, socket: &impl AsRawFd) -> Result<String, KernelEr
     };
     let cookie = cookie.map_err(failed("read the cookie of", Path::new("a network namespace")))?;
     Ok(format!("{boot}:{cookie}"))
+}
+
+/// Returns the id that the namespace of a socket has given to another namespace: `ip netns list-id`.
+pub(super) fn id_of(netlink: &mut Netlink, other: &File) -> Option<i32> {
+    let mut request = NsidMessage::default();
+    request.attributes.push(NsidAttribute::Fd(other.as_raw_fd().try_into().ok()?));
+
+    let RouteNetlinkMessage::NewNsId(answer) = netlink.get(RouteNetlinkMessage::GetNsId(request)).ok()?? else {
+        return None;
+    };
+    answer.attributes.into_iter().find_map(|attribute| match attribute {
+        NsidAttribute::Id(id @ 0..) => Some(id),
+        _ => None,
+    })
 }
 
 /// Returns the id of this boot of the host. Reads the id only once.

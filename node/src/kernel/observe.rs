@@ -16,6 +16,7 @@ use pontoon_rules::dataplane::object::{
     TunnelRoute, Veth, VethPeer, Vxlan, VxlanSettings, WireGuard, slot_named,
 };
 use pontoon_rules::dataplane::observed::{Observed, SandboxState};
+use pontoon_rules::dataplane::outer::{docker_port_of, inner_end, route_metric};
 use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
@@ -53,7 +54,8 @@ struct VethEnd {
 
 impl VethEnd {
     fn leads_to(&self, sandbox: &Sandbox) -> bool {
-        self.veth.sandbox.as_ref() == Some(sandbox)
+        // An outer port belongs to a sandbox, but ends in our namespace.
+        self.veth.sandbox.as_ref() == Some(sandbox) && self.veth.offer.is_none()
     }
 }
 
@@ -290,6 +292,12 @@ impl<'a> Collector<'a> {
             Some(wanted.and_then(|wanted| wanted.network).unwrap_or_else(|| Vni::new(1).expect("1 is a VNI")))
         };
 
+        let offer = if egress {
+            link.is_outer_port(self.names.group()).then(|| inner_end(&link.name))
+        } else {
+            wanted.and_then(|wanted| wanted.offer.clone())
+        };
+
         let isolated = link.port.contains(&InfoBridgePort::Isolated(true));
         let veth = Veth {
             endpoint,
@@ -306,7 +314,7 @@ impl<'a> Collector<'a> {
                 up: link.up,
             },
             peer: None,
-            offer: wanted.and_then(|wanted| wanted.offer.clone()),
+            offer,
         };
         self.veths.push(VethEnd { veth, link: link.clone() });
     }
@@ -379,6 +387,10 @@ impl<'a> Collector<'a> {
             let Some(index) = route.index else { continue };
             let Some(link) = links.by_index.get(&index) else { continue };
             let endpoint = ours.get(&index).and_then(|interface| interface.endpoint);
+            if self.leads_to_swap(route, endpoint) {
+                continue;
+            }
+
             let mut seen = Route {
                 sandbox: sandbox.clone(),
                 family: route.family,
@@ -399,6 +411,14 @@ impl<'a> Collector<'a> {
             seen.foreign = !is_ours;
             self.insert(Object::Route(seen));
         }
+    }
+
+    /// Returns whether a default route is that of a container with one interface. The feature owns that route.
+    fn leads_to_swap(&self, route: &SeenRoute, endpoint: Option<EndpointId>) -> bool {
+        let is_on_overlay = |end: &VethEnd| {
+            Some(end.veth.endpoint) == endpoint && end.veth.network.is_some() && end.link.peer_index == route.index
+        };
+        route.ours && route.metric == route_metric(route.family) && self.veths.iter().any(is_on_overlay)
     }
 
     /// Adds the desired routes to subnets on our interfaces. If a subnet has several routes, prefers the route that
@@ -481,6 +501,12 @@ pub(super) fn is_our_name(names: &KernelNames, name: &str) -> bool {
         || slot_named(name).is_some()
         || name == names.lift()
         || names.endpoint_of_port(false, name).is_some()
+        || is_outer_name(names, name)
+}
+
+/// Returns whether an interface in our own namespace has the name of an outer port.
+pub(super) fn is_outer_name(names: &KernelNames, name: &str) -> bool {
+    names.endpoint_of_port(true, name).is_some() || docker_port_of(name).is_some()
 }
 
 /// Returns the link's MAC, or a placeholder that none of our objects has.

@@ -54,13 +54,15 @@ pub fn release() -> String {
     fs::read_to_string("/proc/sys/kernel/osrelease").unwrap_or_default().trim().to_owned()
 }
 
+/// Returns whether the kernel is older than a version.
+pub(super) fn is_release_before(version: [u32; 2]) -> bool {
+    release().split(['.', '-']).map_while(|number| number.parse::<u32>().ok()).lt(version)
+}
+
 /// `sysctl net.ipv4.ip_early_demux=0`, before Linux 6.7. Those kernels keep the socket that they have found before
 /// their NAT changed the source port, so the second connection from one port would reach the socket of the first.
 pub(super) fn find_sockets_after_nat() -> Result<(), KernelError> {
-    let release = release();
-    let version = release.split(['.', '-']).map_while(|number| number.parse::<u32>().ok());
-
-    if version.lt([6, 7]) { write(&Path::new(ROOT).join("ipv4/ip_early_demux"), false) } else { Ok(()) }
+    if is_release_before([6, 7]) { write(&Path::new(ROOT).join("ipv4/ip_early_demux"), false) } else { Ok(()) }
 }
 
 /// Returns the file of the switch that drops IPv4 packets to one host in a frame to many, as RFC 1122 advises.

@@ -26,7 +26,7 @@ use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
 
 use self::marks::Topology;
-pub(super) use self::marks::changed_tables;
+pub(super) use self::marks::{changed_links, changed_tables};
 use super::netns::{self, DIRECTORY};
 use super::socket::MAX_DATAGRAM_BYTES;
 use super::uapi::NFNLGRP_NFTABLES;

@@ -41,6 +41,9 @@ pub(crate) trait Feature: Any + Send + Sync {
     /// Follows the end of endpoints, whose interfaces are gone. The engine may reuse their addresses afterwards.
     async fn after_stop(self: Arc<Self>, _member: &Member, _endpoints: &[EndpointId]) {}
 
+    /// Holds a new process of Docker before it restores the containers that have outlasted the previous process.
+    async fn before_engine_starts(self: Arc<Self>, _member: &Member) {}
+
     /// Derives the present warnings. `reach.place.state` is the view, which is locked during the call.
     fn warnings(&self, _member: &Member, _reach: &Reach<'_>, _concern: Concern) -> Vec<Warning> {
         Vec::new()

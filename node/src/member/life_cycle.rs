@@ -63,6 +63,13 @@ pub(crate) async fn admit(member: &Member, start: Start<'_>) -> Result<(), Daemo
     Ok(())
 }
 
+/// Prepares the running containers for a new process of Docker.
+pub(crate) async fn before_engine_starts(member: &Member) {
+    for feature in member.features.iter() {
+        feature.before_engine_starts(member).await;
+    }
+}
+
 /// Records the end of an engine's container on one network, and removes its interface. Needs no majority.
 pub(crate) async fn stop(member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
     member.local_endpoints.leaves(endpoint.id);

@@ -53,7 +53,7 @@ pub(crate) fn on_engines(engines: &[EngineKind], scenario: impl FnOnce(&mut Clus
 }
 
 /// Runs a scenario on hosts with an engine each. `prepare` runs for each host before the start of its engine.
-fn on_site(
+pub(crate) fn on_site(
     engines: &[EngineKind],
     prepare: impl Fn(&mut Cluster, usize) -> Result<()>,
     scenario: impl FnOnce(&mut Cluster) -> Result<()>,

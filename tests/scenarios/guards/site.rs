@@ -58,8 +58,17 @@ pub(super) enum Engine {
     Attach,
 }
 
+/// Number of interfaces of a container on one network.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Interfaces {
+    /// All networks have the option `one-interface`.
+    One,
+    Two,
+}
+
 pub(super) struct Site {
     pub(super) engine: Engine,
+    pub(super) interfaces: Interfaces,
     pub(super) has_encryption: bool,
     /// Disk of the first daemon, with Docker.
     pub(super) disk: Option<Disk>,
@@ -70,7 +79,7 @@ pub(super) struct Site {
 impl Site {
     /// Runs a scenario on a new site. `program`: the daemon, if it is not the current one.
     pub(super) fn run(
-        engine: Engine,
+        (engine, interfaces): (Engine, Interfaces),
         has_encryption: bool,
         program: Option<&'static str>,
         scenario: impl FnOnce(&mut Cluster, &Self) -> Result<()>,
@@ -85,7 +94,7 @@ impl Site {
 
         run_with(Options { engines_start: EnginesStart::ByHand, ..options }, |cluster| {
             let disk = if engine == Engine::Docker { Some(start_docker(cluster)?) } else { None };
-            let mut site = Self { engine, has_encryption, disk, attached: BTreeMap::new() };
+            let mut site = Self { engine, interfaces, has_encryption, disk, attached: BTreeMap::new() };
             count_plain_packets(cluster)?;
             route_everything(cluster)?;
             cluster.form()?;
@@ -108,6 +117,10 @@ impl Site {
         ];
         if self.has_encryption {
             networks.push(("safe", format!("--subnet {SAFE} --vni {SAFE_VNI} --encrypted")));
+        }
+
+        if self.interfaces == Interfaces::One {
+            networks.iter_mut().for_each(|(_, options)| options.push_str(" --one-interface"));
         }
 
         networks.into_iter().try_for_each(|(name, options)| match self.engine {

@@ -8,8 +8,9 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, SockaddrIn, bind, sets
 use pontoon_proto::DEFAULT_VXLAN_PORT;
 use pontoon_tests::lab::{Cluster, Netns, OUTSIDE, OUTSIDE6};
 
-use super::site::{Engine, GATEWAYS, HIDDEN, SAFE, SAFE_VNI, SHOP, Site, WALLED, address_in, interface_in};
+use super::site::{Engine, GATEWAYS, HIDDEN, Interfaces, SAFE, SAFE_VNI, SHOP, Site, WALLED, address_in, interface_in};
 use super::traffic::{Fate, Gap, Guard, Row, Sink, Source, Stream};
+use crate::one_interface::rows::source_seen_by;
 use crate::tunnels::forgery::forged_datagram;
 use crate::tunnels::{VNI, counted_on};
 
@@ -161,15 +162,22 @@ impl Streams<'_> {
 
         let gap = (self.site.engine == Engine::Docker).then_some(Gap::Docker);
         let on_gateway = |name| Row { fate: Fate::Forbidden(Guard::Isolation, gap), name };
-        introduce(&outsider, &victim, GATEWAYS)?;
-        introduce(&victim, &outsider, GATEWAYS)?;
-        self.add_to(on_gateway("across the gateway bridge"), sender(&outsider)?, &victim, GATEWAYS)?;
-        self.add_to(on_gateway("back across the gateway bridge"), sender(&victim)?, &outsider, GATEWAYS)?;
-
         let backend = self.container(0, "backend")?;
-        let target = address_in(&backend, GATEWAYS)?;
-        let [a, b, c, _] = ipv4(target)?.octets();
-        outsider.ip(&format!("route replace {target} via {a}.{b}.{c}.1"))?;
+        let target = if self.site.interfaces == Interfaces::One {
+            // Such a container sends to no other MAC on the gateway bridge than the host's.
+            source_seen_by(&backend, &self.host, self.cluster.hosts()[0].address.into())?
+        } else {
+            introduce(&outsider, &victim, GATEWAYS)?;
+            introduce(&victim, &outsider, GATEWAYS)?;
+            self.add_to(on_gateway("across the gateway bridge"), sender(&outsider)?, &victim, GATEWAYS)?;
+            self.add_to(on_gateway("back across the gateway bridge"), sender(&victim)?, &outsider, GATEWAYS)?;
+
+            let target = address_in(&backend, GATEWAYS)?;
+            let [a, b, c, _] = ipv4(target)?.octets();
+            outsider.ip(&format!("route replace {target} via {a}.{b}.{c}.1"))?;
+            target
+        };
+
         // A redirect would lead the stream across the bridge.
         outsider.enter(|| {
             for interface in std::fs::read_dir("/proc/sys/net/ipv4/conf")? {
@@ -215,14 +223,19 @@ impl Streams<'_> {
 
         // The best MAC for a forger is that of a container on the member.
         let mac = mac_in(&self.peer, SHOP[0])?;
-        let forgers = [
+        let mut forgers = vec![
             (closed("a stranger with the MAC of a remote container"), sender(stranger)?),
             (closed("a process of this host"), sender(&self.host)?),
             (closed("a container of this host"), sender(&outsider)?),
             (closed("a container of another node"), sender(&self.container(1, "client")?)?),
             (open("a process of another node"), sender(&member.netns)?),
-            (on_gateway("a container with the address of a node"), sender_as(&outsider, member.address.into())?),
         ];
+
+        // With one interface, no foreign source reaches the host even without the guards, as the control would need.
+        if self.site.interfaces == Interfaces::Two {
+            let as_member = sender_as(&outsider, member.address.into())?;
+            forgers.push((on_gateway("a container with the address of a node"), as_member));
+        }
         forgers.into_iter().try_for_each(|(row, from)| self.add_vxlan(row, from, &mac, target))
     }
 

@@ -53,7 +53,7 @@ impl Desired {
     /// Returns the interfaces that wait for an engine, with their MACs.
     pub fn offers(&self) -> impl Iterator<Item = (EndpointId, Mac)> {
         self.objects.values().filter_map(|object| match object {
-            Object::Veth(veth) => Some((veth.endpoint, veth.offer.as_ref()?.mac)),
+            Object::Veth(veth) if veth.network.is_some() => Some((veth.endpoint, veth.offer.as_ref()?.mac)),
             _ => None,
         })
     }

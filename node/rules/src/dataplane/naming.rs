@@ -48,6 +48,12 @@ impl KernelNames {
         format!("{}.egress", self.table())
     }
 
+    /// Returns the name of the host's table for the containers with one interface.
+    #[doc(hidden)]
+    pub fn one_interface_table(&self) -> String {
+        format!("{}.one", self.table())
+    }
+
     /// Returns whether a table is the daemon's. Each further table must be named [`Self::table`], a dot and a word.
     pub fn is_own_table(&self, name: &str) -> bool {
         let stem = name.split_once('.').map_or(name, |(stem, _)| stem);

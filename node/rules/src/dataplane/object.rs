@@ -306,6 +306,8 @@ pub struct Veth {
     pub peer: Option<VethPeer>,
     /// The container's end before the pair has a sandbox. The interface waits in the host's namespace until an engine
     /// moves the interface into the container. The daemon ignores changes that the engine makes to the interface.
+    ///
+    /// On the gateway bridge, this is the end of an outer port, which a feature serves in the daemon's own namespace.
     pub offer: Option<VethPeer>,
 }
 

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use pontoon_model::id::EndpointId;
-use pontoon_model::object::Endpoint;
+use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::port::{Port, Protocol};
 use pontoon_model::state::State;
 use pontoon_proto::v1::{DefaultRouteUse, UnansweredCall};
@@ -17,6 +17,7 @@ use super::connections::{OwnSocket, SocketState};
 use super::doctor::{Check, Finding};
 use crate::dataplane::gateway::DOCKER_GATEWAY;
 use crate::dataplane::observed::HostFacts;
+use crate::features::one_interface;
 
 /// Maximum number of a container's ports, and of its calls, in a sample.
 const MAX_LISTED: usize = 64;
@@ -112,12 +113,20 @@ pub(super) fn evidence(client: &str, call: &UnansweredCall, servers: &str) -> St
 }
 
 /// Returns the cure for a program in a container.
-pub(super) fn cure(server: &Endpoint) -> String {
+pub(super) fn cure(network: Option<&Network>, server: &Endpoint) -> String {
+    let name = &server.name;
     let interface = server.placement.as_ref().map_or("eth0", |placement| &placement.ifname);
-    format!(
-        "in the settings of the program in {0}, set the advertised address to the name {0}, or the interface to {interface}",
-        server.name
-    )
+    let in_program = format!(
+        "in the settings of the program in {name}, set the advertised address to the name {name}, or the interface to {interface}"
+    );
+
+    // With the option, the status tells why the container still has two interfaces.
+    match network.filter(|network| !network.internal && !one_interface::is_wanted(network)) {
+        Some(network) => {
+            format!("run {}, and restart {name}; or {in_program}", one_interface::command(&network.name, true))
+        }
+        None => in_program,
+    }
 }
 
 /// Returns one warning for each container that another container calls at the address on its default route.
@@ -131,7 +140,10 @@ pub fn findings(state: &State, samples: &[DefaultRouteUse]) -> Vec<Finding> {
         for call in &sample.calls {
             for server in servers(state, samples, sample, call).into_iter().filter(|server| named.insert(server.id)) {
                 let evidence = evidence(&describe(state, client), call, &describe(state, server));
-                found.push(Finding::warning(Check::Routes, evidence, cure(server)).about(&server.name));
+                found.push(
+                    Finding::warning(Check::Routes, evidence, cure(state.networks.get(&server.network), server))
+                        .about(&server.name),
+                );
             }
         }
     }
@@ -211,7 +223,8 @@ mod tests {
         };
         let evidence = "c11 on node1 calls 172.18.0.2 at port 7000/tcp, the address on the default route of c13 on \
                         node2; that address is outside their network, and valid only on its own host";
-        let cure = "in the settings of the program in c13, set the advertised address to the name c13, or the \
+        let cure = "run pontoon network set net1 --one-interface, and restart c13; or \
+                    in the settings of the program in c13, set the advertised address to the name c13, or the \
                     interface to eth1";
 
         assert_eq!(ask("172.18.0.2", "7000/tcp"), [Finding::warning(Check::Routes, evidence, cure).about("c13")]);

@@ -110,6 +110,7 @@ codes! {
     Omitted = "omitted": "Other nodes have further warnings",
     Uncoded = "uncoded": "A node of an earlier release warns",
     SharedName = "shared_name": "One name leads to several databases",
+    TwoInterfaces = "two_interfaces": "A container lacks the option one-interface",
 }
 
 impl Code {

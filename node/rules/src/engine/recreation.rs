@@ -17,10 +17,10 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::value::keyword;
 
 use crate::cluster::notice::Notice;
-use crate::containers::labels::keys::ALLOW_ROUTERS;
+use crate::containers::labels::keys::{ALLOW_ROUTERS, ONE_INTERFACE};
 use crate::dataplane::guard::allows_routers;
 use crate::features::policy::{self, RuleKind};
-use crate::features::preflight;
+use crate::features::{one_interface, preflight};
 
 /// Driver option with the prefixes of the labels that a network shares.
 pub const DISCOVER_OPTION: &str = "discover";
@@ -76,6 +76,8 @@ impl Creation<'_> {
             warnings.push(kept_warning(existing, &format!("{ALLOW_ROUTERS}={}", !wants_routers), &cure));
         }
 
+        set_labels.extend(self.changed_interfaces(existing, &mut warnings));
+
         let by_default = state.encryption() != Encryption::Off || state.encrypts_for_nat();
         if existing.encrypted && !self.request.encrypted.unwrap_or(by_default) {
             let cure = network_set().words("--encrypted=off");
@@ -104,6 +106,19 @@ impl Creation<'_> {
             discover,
         });
         Ok((change, warnings))
+    }
+
+    /// Returns the label that gives the existing network the option `one-interface` of this creation. A missing option is
+    /// no wish: an administrator may have set the option with a command.
+    fn changed_interfaces(&self, existing: &Network, warnings: &mut Vec<Notice>) -> Option<(String, String)> {
+        let has_option = one_interface::is_wanted(existing);
+        let wish = one_interface::wish_of_creation(self.labels, self.written);
+
+        if wish.is_none() && has_option {
+            let cure = one_interface::command(&existing.name, false);
+            warnings.push(kept_warning(existing, &format!("the option {}", one_interface::OPTION), &cure));
+        }
+        wish.filter(|wish| *wish != has_option).map(|wish| (ONE_INTERFACE.to_owned(), wish.to_string()))
     }
 
     /// Returns the new label prefixes of the existing network; `None` if the network keeps its prefixes.

@@ -17,6 +17,7 @@
 //! - `access`: additions to networks and endpoints for policies, multicast and movable addresses
 //! - `own_address`: additions to the clients of services for ports of `docker run -p`
 //! - `ipv6`: containers that have switched IPv6 off
+//! - `outer`: containers with one interface
 //! - `select`: scopes of a pass
 //! - `sweep`: marks of the periodic check
 
@@ -25,6 +26,7 @@ mod endpoint;
 mod host;
 mod ipv6;
 mod network;
+mod outer;
 mod own_address;
 mod select;
 mod services;

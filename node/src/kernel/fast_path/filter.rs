@@ -40,6 +40,7 @@ impl Hook {
 pub(in crate::kernel) enum Filter {
     Backstop = 1_054,
     Interlock = 1_055,
+    Swap = 1_056,
     FastPath = 60_000,
 }
 

@@ -35,8 +35,9 @@ use super::refusals::last_refused;
 use super::socket::{Get, protocol};
 use super::{Shapes, Tables, failed};
 use crate::kernel::address::ip_from_bytes;
+use crate::kernel::bpf::Failure;
 use crate::kernel::error::KernelError;
-use crate::kernel::interlock::{self, Failure, Interlock};
+use crate::kernel::interlock::{self, Interlock};
 use crate::kernel::netns;
 use crate::kernel::socket::MAX_DATAGRAM_BYTES;
 use crate::kernel::uapi::NFNLGRP_NFTABLES;
@@ -261,11 +262,7 @@ impl OutboundFilter {
     /// # Errors
     /// When the socket cannot be opened.
     pub fn alarm(&self) -> Result<OutboundAlarm, KernelError> {
-        let Tables { socket, namespace, name, .. } = &self.tables;
-        let events = netns::socket_in(namespace, || events_of_others(&socket.netlink));
-
-        let events = events.and_then(register).map_err(failed("listen to changes of rules"))?;
-        Ok(OutboundAlarm { events, table: name.clone() })
+        self.tables.alarm()
     }
 
     /// Runs a step of the interlock. The tables work without it, so a failure refuses no container.
@@ -461,6 +458,16 @@ fn warn_of(error: &Failure) {
 fn part(table: &Table, elements: &Elements, belongs: impl Fn(&Element) -> bool) -> Table {
     let chosen = elements.iter().filter(|(element, _)| belongs(element));
     Table { elements: chosen.map(|(key, value)| (key.clone(), value.clone())).collect(), ..table.without_elements() }
+}
+
+impl Tables {
+    /// Returns the alarm for the changes that other programs make to these tables.
+    pub(in crate::kernel) fn alarm(&self) -> Result<OutboundAlarm, KernelError> {
+        let events = netns::socket_in(&self.namespace, || events_of_others(&self.socket.netlink));
+
+        let events = events.and_then(register).map_err(failed("listen to changes of rules"))?;
+        Ok(OutboundAlarm { events, table: self.name.clone() })
+    }
 }
 
 /// Returns a socket with the events of nftables. The kernel leaves out the events that `writer` causes.

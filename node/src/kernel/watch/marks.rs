@@ -20,6 +20,7 @@ use crate::kernel::error::Refusal;
 use crate::kernel::facts::{is_docker_name, is_on_link};
 use crate::kernel::link::{self, Link};
 use crate::kernel::neighbour::{self, SeenNeighbour};
+use crate::kernel::observe::is_outer_name;
 use crate::kernel::socket::{Netlink, after_message, attribute};
 use crate::kernel::uapi::{
     NETCONFA_IFINDEX, NFGENMSG_BYTES, NFTA_TABLE_NAME, RTM_DELNETCONF, RTM_NEWNETCONF, nfnl_msg_type,
@@ -27,6 +28,8 @@ use crate::kernel::uapi::{
 
 /// Offset of the interface index in the header of an event: `ifinfomsg`, `ifaddrmsg`, `ndmsg` and `tcmsg`.
 const INDEX_OFFSET: usize = 4;
+/// Size of `struct ifinfomsg`.
+const IFINFOMSG_BYTES: usize = 16;
 /// Size of `struct netconfmsg`, with its padding.
 const NETCONFMSG_BYTES: usize = 4;
 
@@ -107,6 +110,18 @@ pub(in crate::kernel) fn changed_tables(mut datagram: &[u8]) -> impl Iterator<It
 
     let changes = events.filter(|event| nfnl_msg_type(event.message_type()) != libc::NFT_MSG_NEWGEN);
     changes.map(|event| table_name(event.payload()).unwrap_or_default())
+}
+
+/// Returns the name of the link of each event in a datagram.
+pub(in crate::kernel) fn changed_links(mut datagram: &[u8]) -> impl Iterator<Item = String> {
+    let events = std::iter::from_fn(move || {
+        let event = NetlinkBuffer::new_checked(datagram).ok()?;
+        datagram = after_message(datagram, event.length());
+        Some(event)
+    });
+
+    let names = events.filter_map(|event| attribute(event.payload().get(IFINFOMSG_BYTES..)?, libc::IFLA_IFNAME));
+    names.filter_map(|name| Some(String::from_utf8_lossy(name.strip_suffix(b"\0")?).into_owned()))
 }
 
 /// Follows an event of a link. Returns whether the link is down or gone.
@@ -192,10 +207,10 @@ impl Topology {
         }
     }
 
-    /// Reports changed rules of the host. The egress filter has its own writer, and changes with each new DNS answer.
+    /// Reports changed rules of the host. Two features write their own tables, at each start or DNS answer.
     pub(super) fn on_host_rule_events(&self, datagram: &[u8], report: &impl Fn(Mark)) {
-        let filter = self.names.egress_table();
-        if changed_tables(datagram).any(|table| table != filter.as_bytes()) {
+        let of_features = [self.names.egress_table(), self.names.one_interface_table()];
+        if changed_tables(datagram).any(|table| of_features.iter().all(|name| table != name.as_bytes())) {
             report(Mark::Host);
         }
     }
@@ -225,7 +240,7 @@ impl Topology {
 
     fn on_host_route(&mut self, message: &RouteMessage, report: &impl Fn(Mark)) {
         for route in parse_route(message).unwrap_or_default() {
-            if !route.destination.is_some_and(is_on_link) {
+            if !route.destination.is_some_and(is_on_link) && !route.is_to_container() {
                 self.routed.extend(route.index);
                 report(Mark::Host);
             }
@@ -311,6 +326,8 @@ impl Topology {
             Mark::Devices(vni)
         } else if let Some(endpoint) = self.names.endpoint_of_port(false, name) {
             Mark::Endpoint(endpoint)
+        } else if is_outer_name(&self.names, name) {
+            return None;
         } else {
             Mark::Listing
         };

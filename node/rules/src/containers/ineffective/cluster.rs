@@ -5,7 +5,7 @@ use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, value};
 
 use crate::cluster::notice::Notice;
-use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, PREFIX, is_fulfilled};
+use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, ONE_INTERFACE, PREFIX, is_fulfilled};
 use crate::containers::workloads::{describe, labelled};
 
 /// Returns a warning for each mistyped or misplaced label. An engine tells a network's labels too late for a refusal.
@@ -23,7 +23,8 @@ fn of_network(network: &Network) -> impl Iterator<Item = Notice> {
     let place = KeyPlace::Network(name);
 
     network.labels.iter().filter_map(move |(key, text)| {
-        if key == ALLOW_ROUTERS && value::switch(text).is_err() {
+        let is_switch = key == ALLOW_ROUTERS || (key == ONE_INTERFACE && !value::trimmed(text).is_empty());
+        if is_switch && value::switch(text).is_err() {
             return Some(Notice::new(
                 format!("label {key}={text} of network {name} has no effect"),
                 format!("use {key}=true or false"),

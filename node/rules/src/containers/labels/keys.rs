@@ -27,6 +27,9 @@ pub const REPLICAS_LABEL: &str = "pontoon.replicas";
 pub const DNS_LABEL: &str = "pontoon.dns";
 /// Label of a network whose containers may serve as routers and DHCP servers, if the value is `true`.
 pub const ALLOW_ROUTERS: &str = "pontoon.allow-routers";
+/// Label of a network whose containers have one interface, if the value is `true` or empty.
+#[doc(hidden)]
+pub const ONE_INTERFACE: &str = "pontoon.one-interface";
 /// Label with which a node refuses to relay.
 pub const RELAY_LABEL: &str = "pontoon.relay";
 /// Label of a node with the bridges whose virtual machines may be nodes, with commas between the names.
@@ -52,7 +55,7 @@ pub(crate) enum KeyKind {
 }
 
 /// All labels, and the settings that users mistake for labels.
-pub(crate) const KEYS: [(&str, KeyKind); 20] = [
+pub(crate) const KEYS: [(&str, KeyKind); 21] = [
     (SERVICE_LABEL, KeyKind::Container),
     (PUBLISH_LABEL, KeyKind::Container),
     (PUBLISH_NETWORK_LABEL, KeyKind::Container),
@@ -65,6 +68,7 @@ pub(crate) const KEYS: [(&str, KeyKind); 20] = [
     (PolicyMode::LABEL, KeyKind::Network),
     (PolicyMode::EGRESS_LABEL, KeyKind::Network),
     (ALLOW_ROUTERS, KeyKind::Network),
+    (ONE_INTERFACE, KeyKind::Network),
     (RELAY_LABEL, KeyKind::Node),
     (GUEST_BRIDGES_LABEL, KeyKind::Node),
     ("pontoon.discover", KeyKind::NetworkFlag(DISCOVER_FLAG)),

@@ -148,6 +148,9 @@ impl fmt::Display for Veth {
         f.write_str(text_if(!port.silent, ", with a link-local address"))?;
 
         f.write_str(", peer ")?;
+        if self.offer.is_some() && self.network.is_none() {
+            return f.write_str("in our namespace)");
+        }
         if let Some(VethPeer { ifname, mac, mtu, up, .. }) = &self.offer {
             return write!(f, "{ifname} {mac} mtu {mtu} {} left to an engine)", up_or_down(*up));
         }

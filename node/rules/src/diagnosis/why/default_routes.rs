@@ -16,7 +16,7 @@ pub(super) fn of_pair(pair: &ContainerPair, facts: PairFacts<'_>) -> Option<Walk
 
     let call = calls.iter().find(|call| is_meant(at_server, call))?;
     let evidence = evidence(&client.to_string(), call, &server.to_string());
-    Some(WalkStep::failure(StepKind::Network, evidence, cure(&server.endpoint)).tolerated(true))
+    Some(WalkStep::failure(StepKind::Network, evidence, cure(Some(&pair.network), &server.endpoint)).tolerated(true))
 }
 
 impl ClusterFacts<'_> {
@@ -43,7 +43,8 @@ impl ClusterFacts<'_> {
         }
 
         let names: Vec<String> = servers.iter().map(|server| describe(self.state, server)).collect();
-        let cures: Vec<String> = servers.iter().map(|server| cure(server)).collect();
+        let cures: Vec<String> =
+            servers.iter().map(|server| cure(self.state.networks.get(&server.network), server)).collect();
         let evidence = evidence(&client.to_string(), &call, &names.join(" or "));
 
         // The first step has the name or the address.

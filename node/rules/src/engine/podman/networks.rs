@@ -134,7 +134,8 @@ impl PodmanNetwork {
         let has_ipv4 = subnets.iter().any(|subnet| subnet.cidr.addr().is_ipv4());
 
         // Podman's Docker API passes no option but the MTU. Unlike podman's command, it asks for no DNS.
-        let mut labels = self.labels.clone();
+        let mut labels = settings.labels.clone();
+        labels.extend(self.labels.clone());
         if !self.dns_enabled && self.options.keys().all(|name| name == "mtu") && settings.encrypted.is_none() {
             labels.insert(DOUBT_LABEL.to_owned(), node.to_owned());
         }

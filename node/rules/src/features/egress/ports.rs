@@ -1,7 +1,8 @@
 //! The ports of the gateway bridges that the filter binds, closes or holds.
 //!
 //! The daemon makes the ports of its own bridge, and binds them before they exist. Docker makes a port after the driver's
-//! `Join`, and never names the port. So while an enforced container lacks its port, all unknown ports are held.
+//! `Join`, and never names the port. So while an enforced container lacks its port, all unknown ports are held. For a
+//! container with one interface, an [outer port](crate::dataplane::outer) takes the binding of Docker's port.
 //!
 //! - `containers`: the restricted containers in the view
 //! - `editions`: tells a replica that is older than the filter
@@ -27,6 +28,7 @@ pub use self::problems::WayOut;
 #[doc(hidden)]
 pub use crate::compat::egress_problems::{Problem, ProblemKind};
 use crate::containers::seen::SeenEngine;
+use crate::dataplane::outer;
 
 /// Beginning of the names of Docker's ports. Other ports on Docker's bridge are never held.
 const DOCKER_PREFIX: &str = "veth";
@@ -84,6 +86,21 @@ pub struct BoundPort {
 }
 
 impl PortPlan {
+    /// Gives each outer port the treatment of Docker's port. That port stays closed in an enforced container, which can
+    /// set its end up again. An outer port that has lost Docker's port belongs to no known container, and is closed.
+    fn move_to_outer_ports(&mut self, seen: &SeenPorts) {
+        for name in seen.docker.keys() {
+            let Some(docker_port) = outer::docker_port_of(name) else { continue };
+
+            if self.closed.contains(docker_port) || !seen.docker.contains_key(docker_port) {
+                self.closed.insert(name.clone());
+            }
+            if let Some(bound) = self.bound.remove(docker_port) {
+                self.bound.insert(name.clone(), bound);
+            }
+        }
+    }
+
     /// Returns the addresses of a container at its filtered ports.
     pub fn sources(&self, container: &str) -> Vec<IpAddr> {
         let own = self.bound.values().filter(|port| port.container == container);
@@ -238,12 +255,16 @@ impl Bindings {
         }
 
         remove_disputed(&mut plan.bound);
+        plan.move_to_outer_ports(seen);
         plan.closed.retain(|name| !plan.bound.contains_key(name));
 
         // The kernel gets a release before a binding, so a restricted port must never have a release.
-        let known = seen.docker.iter().filter(|(name, port)| port.netns.is_some() || !name.starts_with(DOCKER_PREFIX));
-        let open =
-            known.map(|(name, _)| name).filter(|name| !plan.bound.contains_key(*name) && !plan.closed.contains(*name));
+        let is_known = |name: &&String| {
+            let port = seen.docker.get(outer::docker_port_of(name).unwrap_or(name));
+            port.is_some_and(|port| port.netns.is_some()) || !name.starts_with(DOCKER_PREFIX)
+        };
+        let known = seen.docker.keys().filter(is_known);
+        let open = known.filter(|name| !plan.bound.contains_key(*name) && !plan.closed.contains(*name));
         let released = needs_hold.then(|| open.cloned().collect());
         PortPlan { released, ..plan }
     }

@@ -25,7 +25,7 @@ use crate::dataplane::object::{
     Accelerator, Fdb, Ipv6, Key, Neighbour, Object, Place, Port, Route, Shortcut, Station, SubnetRoute, Veth, VethPeer,
 };
 use crate::dataplane::{guard, wireguard};
-use crate::features::multicast;
+use crate::features::{multicast, one_interface};
 
 /// Everything that the objects of an endpoint depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,6 +79,8 @@ struct Interface {
     egress: Option<Egress>,
     /// True if the sandbox has one such interface for both families, which may belong to another endpoint.
     shares_egress: bool,
+    /// True if a new `egress` becomes an outer port.
+    wants_outer_port: bool,
 }
 
 /// Returns the inputs of all endpoints on the networks of this node.
@@ -92,10 +94,12 @@ pub(super) fn inputs(
     let mut egress: BTreeMap<EndpointId, Egress> = egress.into_iter().map(|egress| (egress.endpoint, egress)).collect();
     let mut collector = Collector { has_fast_path: site.has_fast_path, wanted_shortcuts: 0, inputs: BTreeMap::new() };
 
+    let wanting = one_interface::wanting_sandboxes(state, me);
+
     // Local endpoints come first, so that they get their shortcuts before the map is full.
     for endpoint in with_interface(state, me) {
         let Some(network) = state.networks.get(&endpoint.network) else { continue };
-        let interface = interface(site, network, endpoint, egress.remove(&endpoint.id));
+        let interface = interface(site, network, endpoint, egress.remove(&endpoint.id), &wanting);
         collector.add(endpoint, network.vni, Location::Local(Box::new(interface)));
     }
 
@@ -160,7 +164,14 @@ impl Collector {
     }
 }
 
-fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Option<Egress>) -> Interface {
+/// `wanting`: the result of [`one_interface::wanting_sandboxes`].
+fn interface(
+    site: &Site<'_>,
+    network: &Network,
+    endpoint: &Endpoint,
+    egress: Option<Egress>,
+    wanting: &BTreeSet<(&String, Family)>,
+) -> Interface {
     let placement = if endpoint.is_host() {
         Some(Placement { sandbox: Sandbox::host(), ifname: site.names.host_link(network.vni) })
     } else {
@@ -171,6 +182,11 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
     let is_exposed = host_link.is_some_and(|link| link.exposure.is_some());
 
     let has_switch = endpoint.owner() == Owner::Engine && endpoint.addresses.iter().any(IpAddr::is_ipv6);
+
+    // The ports of `-p` need the first family of the gateway interface.
+    let wants_outer_port = egress.as_ref().is_some_and(|Egress { placement, addresses, .. }| {
+        addresses.values().next().is_some_and(|first| wanting.contains(&(&placement.sandbox.key, Family::of(*first))))
+    });
 
     Interface {
         ipv6_off: (has_switch && placement.is_some()).then_some(endpoint.ipv6_off),
@@ -185,6 +201,7 @@ fn interface(site: &Site<'_>, network: &Network, endpoint: &Endpoint, egress: Op
         has_subnet_routes: !endpoint.is_host() || is_exposed,
         egress,
         shares_egress: endpoint.egress_host.is_some(),
+        wants_outer_port,
     }
 }
 
@@ -222,6 +239,11 @@ impl EndpointInputs {
     /// Returns whether the endpoint belongs to podman or CNI, and its network has a way out.
     pub(super) fn shares_egress(&self) -> bool {
         self.interface().is_some_and(|interface| interface.shares_egress)
+    }
+
+    /// Returns whether a new port of the endpoint on the gateway bridge is an outer port.
+    pub(super) fn wants_outer_port(&self) -> bool {
+        self.interface().is_some_and(|interface| interface.wants_outer_port)
     }
 
     /// Returns whether the endpoint's interface waits for an engine.

@@ -127,6 +127,7 @@ impl Inputs {
             let mut desired = self.desired(&before, &selection);
             let observed = observe(&desired)?.within(&desired);
             self.follow_ipv6_switches(&mut desired, &observed);
+            self.follow_outer_ports(&mut desired, &observed);
             let steps = plan(&desired, &observed);
 
             let known_marks = marks.len();

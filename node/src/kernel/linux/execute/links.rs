@@ -147,8 +147,10 @@ impl Run<'_> {
 
     pub(super) fn put_veth(&mut self, from: Option<&Object>, veth: &Veth) -> Result<(), KernelError> {
         let old = from.and_then(|object| if let Object::Veth(old) = object { Some(old.as_ref()) } else { None });
-        if let Some(offer) = &veth.offer {
-            return self.put_offered_veth(old, veth, offer);
+        match (&veth.offer, veth.network) {
+            (Some(offer), Some(_)) => return self.put_offered_veth(old, veth, offer),
+            (Some(inner), None) => return self.put_outer_port(old, veth, inner),
+            (None, _) => {}
         }
 
         let (Some(sandbox), Some(peer)) = (&veth.sandbox, &veth.peer) else {
@@ -191,6 +193,25 @@ impl Run<'_> {
             errors.extend(self.set_link(&Place::Host, &waiting, settings));
         }
         KernelError::all(errors)
+    }
+
+    /// Creates or changes a port on the gateway bridge whose other end is in our namespace.
+    fn put_outer_port(&mut self, old: Option<&Veth>, veth: &Veth, inner: &VethPeer) -> Result<(), KernelError> {
+        if old.is_none() {
+            // Another program can have renamed the port.
+            self.delete(&Place::Overlay, &inner.ifname)?;
+
+            let overlay = self.linux.overlay()?.file.as_raw_fd();
+            let failed = KernelError::netlink(format!("create interface {}", inner.ifname));
+            link::add_outer_port(&mut self.linux.host, inner, veth.port.mtu, self.linux.names.group(), overlay)
+                .map_err(failed)?;
+        }
+
+        // An interface with the name of the gateway bridge may belong to another program.
+        if self.gateway().is_ok() {
+            self.linux.backstop.complete(&mut self.linux.host, veth)?;
+        }
+        KernelError::all(self.set_port(old.map(|old| &old.port), veth))
     }
 
     /// Creates a veth pair with one end in a sandbox. Keeps an existing pair whose port was only renamed.

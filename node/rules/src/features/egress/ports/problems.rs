@@ -7,6 +7,7 @@ use super::{Bindings, PortPlan, Restricted};
 use crate::cluster::notice::Notice;
 use crate::containers::seen::Observation;
 use crate::dataplane::gateway::DOCKER_GATEWAY;
+use crate::dataplane::outer::name_beside;
 use crate::features::egress::learned::MAX_ADDRESSES;
 
 /// An interface with a default route that leads out of its sandbox.
@@ -79,7 +80,8 @@ impl Bindings {
     /// Returns the problem of a started container whose port is closed.
     #[doc(hidden)]
     pub fn unbound_notice(&self, key: &str, container: &Restricted, plan: &PortPlan) -> Option<Notice> {
-        let is_closed = self.docker.get(key)?.ports.keys().any(|name| plan.closed.contains(name));
+        let lacks_binding = |name: &String| plan.closed.contains(name) && !plan.bound.contains_key(&name_beside(name));
+        let is_closed = self.docker.get(key)?.ports.keys().any(lacks_binding);
 
         (is_closed && container.mode == PolicyMode::Enforce && container.sandbox().is_some()).then(|| {
             Notice::new(

@@ -6,10 +6,10 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use aya::programs::{ProgramFd, ProgramInfo, SchedClassifier, TcAttachType, loaded_programs};
 
-use super::Failure;
-use crate::kernel::fast_path::filter::{self, Filter, Hook};
-use crate::kernel::link::{self, Link};
-use crate::kernel::socket::Netlink;
+use super::bpf::Failure;
+use super::fast_path::filter::{self, Filter, Hook};
+use super::link::{self, Link};
+use super::socket::Netlink;
 
 /// Start of the names of our programs.
 const PREFIX: &[u8] = b"pontoon_";
@@ -25,18 +25,31 @@ const BPF_F_BEFORE: u32 = 1 << 3;
 /// The hooks of the interfaces of a namespace.
 pub(super) struct Hooks {
     pub(super) netlink: Netlink,
+    /// The filter that takes the place of TCX.
+    filter: Filter,
     has_tcx: bool,
 }
 
 impl Hooks {
-    pub(super) fn open() -> io::Result<Self> {
-        Ok(Self { netlink: Netlink::open()?, has_tcx: SchedClassifier::query_tcx("lo", TcAttachType::Ingress).is_ok() })
+    pub(super) fn open(filter: Filter) -> io::Result<Self> {
+        let has_tcx = SchedClassifier::query_tcx("lo", TcAttachType::Ingress).is_ok();
+        Ok(Self { netlink: Netlink::open()?, filter, has_tcx })
+    }
+
+    /// Returns whether a hook of a link has the program of any daemon.
+    pub(super) fn has_program(&mut self, link: &Link, hook: Hook) -> Result<bool, Failure> {
+        self.unless_gone(link, |this| {
+            if this.has_tcx {
+                return Ok(this.program(link, hook)?.is_some());
+            }
+            Ok(filter::program(&mut this.netlink, this.filter, hook)?.is_some())
+        })
     }
 
     /// Returns the program of any daemon at a hook of a link.
     pub(super) fn program(&mut self, link: &Link, hook: Hook) -> Result<Option<ProgramInfo>, Failure> {
         if !self.has_tcx {
-            let id = filter::program(&mut self.netlink, Filter::Interlock, hook)?;
+            let id = filter::program(&mut self.netlink, self.filter, hook)?;
             return Ok(id.and_then(|id| loaded_programs().flatten().find(|program| program.id() == id)));
         }
 
@@ -49,7 +62,7 @@ impl Hooks {
     pub(super) fn attach(&mut self, link: &Link, hook: Hook, program: &ProgramFd) -> Result<(), Failure> {
         self.unless_gone(link, |this| {
             if !this.has_tcx {
-                return Ok(filter::set(&mut this.netlink, Filter::Interlock, hook, program)?);
+                return Ok(filter::set(&mut this.netlink, this.filter, hook, program)?);
             }
 
             let new = program.as_fd().as_raw_fd();
@@ -74,8 +87,8 @@ impl Hooks {
                 let Some(program) = this.program(link, hook)? else { return Ok(false) };
                 tcx(BPF_PROG_DETACH, hook, program.fd()?.as_fd().as_raw_fd(), 0, 0)?;
             } else {
-                let Some(_) = filter::program(&mut this.netlink, Filter::Interlock, hook)? else { return Ok(false) };
-                filter::delete(&mut this.netlink, Filter::Interlock, hook)?;
+                let Some(_) = filter::program(&mut this.netlink, this.filter, hook)? else { return Ok(false) };
+                filter::delete(&mut this.netlink, this.filter, hook)?;
             }
             Ok(true)
         })

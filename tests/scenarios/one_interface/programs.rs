@@ -1,0 +1,1 @@
+//! Real programs that choose their own address.
