@@ -93,6 +93,7 @@ case ${1:-} in
     older_engine
     keep engines/bullseye suite bullseye
     keep engines/consul conda_program consul 1.7.3
+    keep engines/alertmanager alertmanager
     nextest
     ;;
   kernels)

@@ -1,6 +1,6 @@
 // The swap: leads a container with one interface to the outside (docs/decisions/one-interface.md).
 //
-//   eth0 ── port ──┬─ to the gateway: `pontoon_outward` ── outer port ── gateway bridge of the host
+//   eth0 ── port ──┬─ to the gateway: `pontoon_swap_out` ── outer port ── gateway bridge of the host
 //                  └─ all other frames: fast path, guard, overlay bridge
 //
 // The programs exchange the container's own MAC and address for those that the gateway bridge expects. They keep no state,
@@ -237,7 +237,7 @@ INLINE int translate(struct __sk_buff *skb, int is_source, const struct address 
 }
 
 // Ingress of the container's port, before the fast path. No frame to the gateway enters the overlay.
-SEC("classifier") int pontoon_outward(struct __sk_buff *skb) {
+SEC("classifier") int pontoon_swap_out(struct __sk_buff *skb) {
     struct mac *to = (void *)(long)skb->data;
     if ((void *)(to + 1) > (void *)(long)skb->data_end)
         return CONTINUE;
@@ -261,7 +261,7 @@ SEC("classifier") int pontoon_outward(struct __sk_buff *skb) {
 }
 
 // Ingress of the outer port. No frame continues: the namespace has the sockets of the encrypted networks.
-SEC("classifier") int pontoon_inward(struct __sk_buff *skb) {
+SEC("classifier") int pontoon_swap_in(struct __sk_buff *skb) {
     struct swap *swap = swap_of(skb);
     if (!swap)
         return TC_ACT_SHOT;

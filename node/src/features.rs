@@ -9,7 +9,7 @@ pub(crate) mod dns;
 pub(crate) mod egress;
 pub(crate) mod encryption;
 pub(crate) mod movable;
-mod one_interface;
+pub(crate) mod one_interface;
 pub(crate) mod policy;
 pub(crate) mod relay;
 pub(crate) mod services;

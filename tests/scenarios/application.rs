@@ -4,6 +4,9 @@
 //! [`Habit`] of its programs must work. The run on the bridge proves that the demands are fair. A bridge can swap the
 //! addresses of containers, so clients there may learn a changed address anew. Pontoon has no such excuse.
 //!
+//! On Pontoon, each plan runs a second time with the option `one-interface`, which must also end the differences that a
+//! second interface causes.
+//!
 //! With podman, all hosts have podman, and the bridge is podman's.
 //!
 //! `PONTOON_SEEDS=FIRST-LAST` selects the seeds; `make application` sets the variable.
@@ -40,7 +43,7 @@ enum Engine {
     Podman,
 }
 
-/// The habits by which a layout is judged. Only podman's bridge has fewer than all.
+/// The habits by which a layout is judged. Only podman's bridge and a network with two interfaces have fewer than all.
 struct Demands {
     /// Habits that must work after each step.
     working: Vec<Habit>,
@@ -49,8 +52,13 @@ struct Demands {
 }
 
 impl Demands {
-    fn of(layout: Layout, cluster: &Cluster) -> Self {
-        let mut demands = Self { working: Habit::ALL.into(), challenged: Habit::ALL.into() };
+    fn of(layout: Layout, cluster: &Cluster, plan: &Plan) -> Self {
+        let mut working = Vec::from(Habit::ALL);
+        if layout != Layout::Bridge && !plan.variant.one_interface {
+            working.retain(|habit| *habit != Habit::HasOneInterface);
+        }
+
+        let mut demands = Self { challenged: working.clone(), working };
         if layout.is_podman_bridge(cluster) {
             // That bridge has one order for all DNS answers, and gives a new container a new address.
             demands.working.retain(|habit| *habit != Habit::CallsInTurn);
@@ -102,14 +110,17 @@ fn judge(engine: Engine, default: RangeInclusive<u64>) -> Result<()> {
         in_lab(Layout::OneHost, engine, |one| {
             in_lab(Layout::TwoHosts, engine, |two| {
                 files::install(&[bridge, one, two])?;
-                judge_seeds([(Layout::Bridge, bridge), (Layout::OneHost, one), (Layout::TwoHosts, two)], seeds)
+                judge_seeds([(Layout::Bridge, bridge), (Layout::OneHost, one), (Layout::TwoHosts, two)], engine, seeds)
             })
         })
     })
 }
 
 /// Runs the plans of all seeds, also after a failure.
-fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], seeds: RangeInclusive<u64>) -> Result<()> {
+fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], engine: Engine, seeds: RangeInclusive<u64>) -> Result<()> {
+    // The older engines keep two interfaces.
+    let has_one_interface = matches!(engine, Engine::Podman | Engine::Docker(EngineKind::NEWEST));
+
     side_by_side(&mut labs, |(layout, cluster)| start(*layout, cluster)).into_iter().collect::<Result<()>>()?;
     let version = labs[0].1.client(0).version()?;
     let (engine, choice) = if has_podman(labs[0].1) { ("podman", " ENGINE=podman") } else { ("Docker", "") };
@@ -119,12 +130,10 @@ fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], seeds: RangeInclusive<u64>
         let plan = Plan::generate(seed);
         println!("{engine} {version}, seed {seed}: {:?}\n  {:?}", plan.steps, plan.variant);
 
-        let passed = side_by_side(&mut labs, |(layout, cluster)| {
-            let begin = Instant::now();
-            let Demands { working, challenged } = Demands::of(*layout, cluster);
-            let verdict = trial::run(*layout, cluster, &plan, &working);
-            report(&format!("  seed {seed}, {layout}"), &verdict, &challenged, begin)
-        });
+        let mut passed = judge_plan(&mut labs, &plan, "");
+        if has_one_interface {
+            passed.extend(judge_plan(&mut labs[1..], &plan.with_one_interface(), ", one interface"));
+        }
         if passed.contains(&false) {
             failed.push(seed);
         }
@@ -135,6 +144,16 @@ fn judge_seeds(mut labs: [(Layout, &mut Cluster); 3], seeds: RangeInclusive<u64>
         "{engine} {version}: the seeds {failed:?} failed; `make application{choice} SEED=N` repeats a seed"
     );
     Ok(())
+}
+
+/// Runs a plan in these layouts at once. Returns for each layout whether it has passed.
+fn judge_plan(labs: &mut [(Layout, &mut Cluster)], plan: &Plan, remark: &str) -> Vec<bool> {
+    side_by_side(labs, |(layout, cluster)| {
+        let begin = Instant::now();
+        let Demands { working, challenged } = Demands::of(*layout, cluster, plan);
+        let verdict = trial::run(*layout, cluster, plan, &working);
+        report(&format!("  seed {}, {layout}{remark}", plan.seed), &verdict, &challenged, begin)
+    })
 }
 
 /// Prints a verdict. Returns true if nothing has failed, and these habits were put to the test.
@@ -156,8 +175,14 @@ fn report(title: &str, verdict: &Verdict, challenged: &[Habit], begin: Instant) 
 /// on the first host, and `app` and `db` on the second.
 fn always_works(kind: EngineKind, habit: Habit, steps: Vec<Step>) -> Result<()> {
     let count = steps.len();
-    let variant =
-        Variant { beside_app: Service::Db, back_votes: false, depends_on: false, hostname: false, subnet: false };
+    let variant = Variant {
+        beside_app: Service::Db,
+        back_votes: false,
+        depends_on: false,
+        hostname: false,
+        subnet: false,
+        one_interface: false,
+    };
     let plan = Plan { seed: 0, variant, steps: iter::once(Step::Up).chain(steps).collect() };
 
     in_lab(Layout::TwoHosts, Engine::Docker(kind), |cluster| {

@@ -144,6 +144,12 @@ multicast() {
   unpack_all "$1" trixie keepalived avahi-utils
 }
 
+# Alertmanager with its C library, for containers. As a package, it would start as a service of this machine.
+alertmanager() {
+  say "unpacking Alertmanager into ${1%/*}, once"
+  unpack "$1" bookworm prometheus-alertmanager libc6
+}
+
 # The clients of tests/callers as static programs, with the resolvers of glibc, musl and Go. `$2` only tells entries of
 # the cache apart.
 callers() {

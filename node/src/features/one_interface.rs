@@ -8,19 +8,20 @@
 //! - `pass`: chooses the containers of a pass, and writes the host's objects
 //! - `task`: makes passes after events, while the host has such containers
 //!
-//! The order of the locks: `progress`, the view, `obstacles`. A pass can also make a pass of the egress filter.
+//! The order of the locks: `progress`, the view, `outcome`. A pass can also make a pass of the egress filter.
 
 mod container;
 mod pass;
 mod task;
 
+use std::net::IpAddr;
 use std::sync::{Arc, Weak};
 
 use parking_lot::Mutex;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
-use pontoon_rules::features::one_interface::{self, Container, Obstacle, is_wanted};
+use pontoon_rules::features::one_interface::{self, Container, Obstacle, Swap, is_wanted};
 use pontoon_store::model::object::Network;
 use tokio::sync::Notify;
 use tokio::task::spawn_blocking;
@@ -43,10 +44,17 @@ pub(crate) struct OneInterface {
     egress: Arc<Egress>,
     member: Mutex<Weak<Member>>,
     progress: Mutex<Progress>,
-    /// Containers that lack a swap, as of the latest pass.
-    obstacles: Mutex<Vec<(Container, Obstacle)>>,
+    outcome: Mutex<Outcome>,
     /// Wakes the task after a pass of a request.
     wake: Notify,
+}
+
+/// The result of the latest pass, for readers that must not wait for a pass.
+#[derive(Default)]
+struct Outcome {
+    swaps: Vec<Swap>,
+    /// Containers that lack a swap.
+    obstacles: Vec<(Container, Obstacle)>,
 }
 
 #[tonic::async_trait]
@@ -88,7 +96,7 @@ impl Feature for OneInterface {
         let notices = match concern {
             Concern::Cluster => one_interface::old_node_notices(reach.place.state),
             Concern::Host => {
-                let obstacles = self.obstacles.lock();
+                let obstacles = &self.outcome.lock().obstacles;
                 one_interface::host_notices(obstacles.iter().map(|(own, why)| (own, why)), &self.engine.version())
             }
         };
@@ -109,9 +117,14 @@ impl OneInterface {
             egress,
             member: Mutex::default(),
             progress: Mutex::default(),
-            obstacles: Mutex::default(),
+            outcome: Mutex::default(),
             wake: Notify::new(),
         }
+    }
+
+    /// Returns the own addresses of the containers that have one of these addresses on a gateway bridge.
+    pub(crate) fn own_addresses(&self, outer: &[IpAddr]) -> Vec<IpAddr> {
+        self.outcome.lock().swaps.iter().filter(|swap| outer.contains(&swap.outer)).map(|swap| swap.own).collect()
     }
 
     async fn pass(self: &Arc<Self>, extent: Extent) -> Result<(), DaemonError> {

@@ -154,16 +154,21 @@ fn bridge_behind(host: &mut Netlink, inside: &Link) -> Option<String> {
     Some(link::at(host, port.master?).ok()??.name)
 }
 
-/// Changes of the host's links: `ip monitor link`.
+/// Returns a socket with the changes of the host's links: `ip monitor link`.
+pub(super) fn link_events() -> io::Result<Socket> {
+    let mut socket = Socket::new(NETLINK_ROUTE)?;
+    socket.bind(&SocketAddr::new(0, 0))?;
+    socket.add_membership(MulticastGroup::Link as u32)?;
+    Ok(socket)
+}
+
+/// Changes of the host's links, for a task.
 #[derive(Debug)]
 pub(crate) struct LinkEvents(AsyncFd<OwnedFd>);
 
 impl LinkEvents {
     pub(crate) fn open() -> io::Result<Self> {
-        let mut socket = Socket::new(NETLINK_ROUTE)?;
-        socket.bind(&SocketAddr::new(0, 0))?;
-        socket.add_membership(MulticastGroup::Link as u32)?;
-        Ok(Self(register(socket.as_fd().try_clone_to_owned()?)?))
+        Ok(Self(register(link_events()?.as_fd().try_clone_to_owned()?)?))
     }
 
     /// Waits for an event, and discards all queued events. Cancel-safe.

@@ -11,9 +11,6 @@ use super::fast_path::filter::{self, Filter, Hook};
 use super::link::{self, Link};
 use super::socket::Netlink;
 
-/// Start of the names of our programs.
-const PREFIX: &[u8] = b"pontoon_";
-
 // Commands, places and flags of linux/bpf.h.
 const BPF_PROG_ATTACH: i32 = 8;
 const BPF_PROG_DETACH: i32 = 9;
@@ -55,7 +52,7 @@ impl Hooks {
 
         let side = if matches!(hook, Hook::Ingress(_)) { TcAttachType::Ingress } else { TcAttachType::Egress };
         let (_, programs) = SchedClassifier::query_tcx(&link.name, side)?;
-        Ok(programs.into_iter().find(|program| program.name().starts_with(PREFIX)))
+        Ok(programs.into_iter().find(|program| program.name().starts_with(prefix(self.filter))))
     }
 
     /// Attaches a program, in the place of an earlier one and without a gap.
@@ -105,6 +102,11 @@ impl Hooks {
             _ => Err(format!("{}: {error}", link.name).into()),
         })
     }
+}
+
+/// Returns the start of the names of a filter's programs. The ports of the swap can also have a program of the fast path.
+fn prefix(filter: Filter) -> &'static [u8] {
+    if matches!(filter, Filter::Swap) { b"pontoon_swap" } else { b"pontoon_" }
 }
 
 /// Runs a command of `bpf(2)` for a hook of TCX. `program` and `replaced` are file descriptors.

@@ -3,19 +3,24 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::os::fd::AsRawFd;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
 use netlink_packet_route::link::{BridgePortState, InfoBridgePort};
+use netlink_sys::Socket;
+use nix::sys::socket::{MsgFlags, recv};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::outer::{name_beside, route_metric};
 use pontoon_rules::features::one_interface::{Container, OuterPort, Swap};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Family;
+use socket2::SockRef;
 
 use super::bpf::Failure;
 use super::error::{KernelError, Refusal};
 use super::fast_path::filter::{Filter, Hook};
+use super::gateway_ports::link_events;
 use super::hooks::Hooks;
 use super::link::{self, Link, Settings};
 use super::netns::{self, DIRECTORY, Namespace, SANDBOX_ENTRIES};
@@ -26,8 +31,6 @@ use super::{address, outer_port};
 
 /// Maximum time for which a bridge may ignore a port that has gone up. The kernel tells the bridge in the background.
 const FORWARDING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Interval of the tests for that.
-const FORWARDING_POLL: Duration = Duration::from_micros(500);
 
 fn refused(error: impl std::fmt::Display) -> KernelError {
     KernelError::Impossible(format!("cannot set up the BPF programs for one interface: {error}"))
@@ -212,9 +215,13 @@ impl Wiring<'_> {
             return Ok(());
         }
 
+        let events = link_events()
+            .and_then(|events| SockRef::from(&events).set_read_timeout(Some(FORWARDING_TIMEOUT)).map(|()| events))
+            .map_err(|error| KernelError::netlink("listen to changes of links")(error.into()))?;
+
         let settings = Settings { no_link_local: true, up: Some(true), ..Settings::default() };
         link::set_all(&mut self.overlay.netlink, &outer, settings)?;
-        self.wait_until_forwarding(&port.name)
+        self.wait_until_forwarding(&port.name, &events)
     }
 
     fn add_swap(&mut self, swap: &Swap, port: &OuterPort, outer: &Link, bridge: &Link) -> Result<(), KernelError> {
@@ -240,12 +247,14 @@ impl Wiring<'_> {
         self.with_hooks(|hooks, programs| hooks.attach(&own_port, Hook::Ingress(own_port.index), &programs.outward))
     }
 
-    fn wait_until_forwarding(&mut self, name: &str) -> Result<(), KernelError> {
-        let began = Instant::now();
+    /// Waits for the bridge to use a port. After the timeout, the container may lose its first packet.
+    fn wait_until_forwarding(&mut self, name: &str, events: &Socket) -> Result<(), KernelError> {
+        let deadline = Instant::now() + FORWARDING_TIMEOUT;
         let forwarding = InfoBridgePort::State(BridgePortState::Forwarding);
 
-        while !self.find_on_host(name)?.port.contains(&forwarding) && began.elapsed() < FORWARDING_TIMEOUT {
-            std::thread::sleep(FORWARDING_POLL);
+        while !self.find_on_host(name)?.port.contains(&forwarding) && Instant::now() < deadline {
+            // The next look tells the result, whatever the event or the error is.
+            let _ = recv(events.as_raw_fd(), &mut [0], MsgFlags::empty());
         }
         Ok(())
     }

@@ -53,8 +53,8 @@ impl Programs {
         let mut object = bpf::load(OBJECT)?;
 
         Ok(Self {
-            outward: bpf::load_classifier(&mut object, "pontoon_outward")?,
-            inward: bpf::load_classifier(&mut object, "pontoon_inward")?,
+            outward: bpf::load_classifier(&mut object, "pontoon_swap_out")?,
+            inward: bpf::load_classifier(&mut object, "pontoon_swap_in")?,
             map: object.take_map("SWAPS").expect("swap.c has this map").try_into()?,
             counts_peers: !sysctl::is_release_before(COUNTS_PEERS),
             written: BTreeMap::new(),

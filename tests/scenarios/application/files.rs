@@ -19,6 +19,9 @@ pub(super) const WEB_PORT: u16 = 8080;
 /// Published port of `app`.
 pub(super) const APP_PORT: u16 = 8004;
 
+/// A further published port of `app`, and its target. The judge itself listens there.
+pub(super) const JUDGES_PORT: [u16; 2] = [8005, 3005];
+
 /// Folder in each lab. Containers have the folder at `/opt`.
 const FOLDER: &str = "application";
 
@@ -121,19 +124,25 @@ impl ComposeFile {
     /// Returns the file for a host with these services. Only the driver depends on the layout.
     pub(super) fn text(&self, cluster: &Cluster, services: &[Service], is_bridge: bool) -> String {
         let services: BTreeMap<_, _> =
-            services.iter().map(|service| (service.name(), self.service(*service, cluster))).collect();
+            services.iter().map(|service| (service.name(), self.service(*service, services, cluster))).collect();
 
         let (driver, ipam) = if is_bridge { ("bridge", "default") } else { ("pontoon", "pontoon") };
         let mut network = json!({ "driver": driver, "ipam": { "driver": ipam } });
         if self.variant.subnet {
             network["ipam"]["config"] = json!([{ "subnet": "10.40.0.0/24" }]);
         }
+        if self.variant.one_interface && !is_bridge {
+            // Podman's Docker API drops the driver's options.
+            network["driver_opts"] = json!({ "one-interface": "true" });
+            network["labels"] =
+                if has_podman(cluster) { json!({ "pontoon.one-interface": "true" }) } else { json!({}) };
+        }
 
         let volumes = json!({ "app": {}, "worker": {} });
         json!({ "services": services, "networks": { "default": network }, "volumes": volumes }).to_string()
     }
 
-    fn service(&self, service: Service, cluster: &Cluster) -> Value {
+    fn service(&self, service: Service, on_host: &[Service], cluster: &Cluster) -> Value {
         let folder = cluster.file(FOLDER).display().to_string();
         // At a restart, Docker 20.10 drops the mode of a tmpfs. Podman takes no owner.
         let access = if has_podman(cluster) { "mode=777" } else { "uid=101" };
@@ -164,7 +173,7 @@ impl ComposeFile {
         if self.variant.depends_on && [Service::Web, Service::App].contains(&service) {
             let beside = self.variant.services_of(self.variant.part_of(service));
             let needed = self.services().filter(|other| *other != service && beside.contains(other));
-            entry["depends_on"] = needed.map(Service::name).collect();
+            entry["depends_on"] = needed.filter(|other| on_host.contains(other)).map(Service::name).collect();
         }
         entry
     }
@@ -178,7 +187,7 @@ impl ComposeFile {
 
         // Only the project with nginx publishes ports.
         if service == Service::App && self.revisions.contains_key(&Service::Web) {
-            entry["ports"] = json!([format!("{APP_PORT}:3000")]);
+            entry["ports"] = json!([format!("{APP_PORT}:3000"), format!("{}:{}", JUDGES_PORT[0], JUDGES_PORT[1])]);
         }
         if service == Service::App && self.variant.hostname {
             entry["hostname"] = json!("backend");

@@ -8,10 +8,11 @@ use anyhow::{Context, Result, ensure};
 use pontoon_tests::call::get;
 use pontoon_tests::wait_for;
 
-use super::files::{APP_PORT, WEB_PORT};
+use super::files::{APP_PORT, JUDGES_PORT, WEB_PORT};
 use super::plan::Service;
 use super::site::Site;
 use super::survey::{Container, Survey, loopback};
+use crate::one_interface::rows::Subject;
 
 /// Time limit for a habit to work, once all programs listen. The calls at a start have no second try.
 const SETTLE: Duration = Duration::from_secs(10);
@@ -41,10 +42,12 @@ pub(super) enum Habit {
     LogsInAtOnce,
     /// A client calls two names in turn, and must reach all their replicas.
     CallsInTurn,
+    /// A server has one address on `eth0` for everything, and its host is its gateway and its neighbour.
+    HasOneInterface,
 }
 
 impl Habit {
-    pub(super) const ALL: [Self; 11] = [
+    pub(super) const ALL: [Self; 12] = [
         Self::StaticUpstream,
         Self::ResolvesOnce,
         Self::StoresAddresses,
@@ -56,6 +59,7 @@ impl Habit {
         Self::CallsAtOnce,
         Self::LogsInAtOnce,
         Self::CallsInTurn,
+        Self::HasOneInterface,
     ];
 
     /// Returns true if the client keeps the server's address.
@@ -108,7 +112,7 @@ fn habits_between(client: &Container, server: &Container) -> Vec<Habit> {
     use Service::*;
 
     match (client.service, server.service) {
-        (Web, App) => vec![StaticUpstream, PublishesOwnName],
+        (Web, App) => vec![StaticUpstream, PublishesOwnName, HasOneInterface],
         (Web | Db, _) | (_, Web) => Vec::new(),
         (_, Db) => vec![ResolvesOnce, AdmitsByName],
         _ if client.name == server.name => vec![StoresAddresses, CallsInTurn],
@@ -128,7 +132,7 @@ impl Probe<'_> {
         let server_started = started.contains(&*self.server.name);
         match self.habit {
             Habit::StaticUpstream | Habit::ResolvesOnce => server_started && !client_started,
-            Habit::StoresAddresses | Habit::PublishesOwnName => server_started,
+            Habit::StoresAddresses | Habit::PublishesOwnName | Habit::HasOneInterface => server_started,
             _ => server_started || client_started,
         }
     }
@@ -142,7 +146,8 @@ impl Probe<'_> {
             Ok(())
         };
 
-        if self.habit == Habit::at_once(self.server.service) { attempt() } else { wait_for("success", SETTLE, attempt) }
+        let is_at_once = [Habit::at_once(self.server.service), Habit::HasOneInterface].contains(&self.habit);
+        if is_at_once { attempt() } else { wait_for("success", SETTLE, attempt) }
     }
 
     /// Makes the client drop the server's address, as an administrator would after a failure.
@@ -174,6 +179,10 @@ impl Probe<'_> {
                 self.client.ask(&format!("/first/{}", self.server.service.name()))
             }
             Habit::CallsInTurn => self.client.ask("/turns/api/auth"),
+            Habit::HasOneInterface => {
+                let subject = Subject::new(site.cluster, self.server.host, self.server.netns.clone(), JUDGES_PORT);
+                Ok(subject.is_as_on_a_bridge()?.address.to_string())
+            }
         }
     }
 
@@ -189,6 +198,7 @@ impl Probe<'_> {
                 let line = Vec::from_iter(instances).join(" ");
                 format!("{line}\n{line}")
             }
+            Habit::HasOneInterface => server.address.clone(),
             _ => server.instance.clone(),
         }
     }

@@ -62,6 +62,12 @@ pub(super) enum Step {
     /// `run` of a job that calls the other services at once.
     Run,
     DownAndUp(Part),
+    /// `down` of a part, and at once a job on its host that needs the network. `up` follows.
+    JobAfterDown(Part),
+    /// As [`Step::JobAfterDown`], but the part's containers stop, and `docker system prune` removes them.
+    JobAfterPrune(Part),
+    /// The container of this service is removed, and starts on the other host. On one host, it starts there again.
+    Move(Service),
     /// A second project with the same names of services starts, while this service restarts.
     SecondProject(Service),
     /// Docker restarts on the hosts of the part. If the part has no host of its own, its containers restart together.
@@ -90,6 +96,8 @@ pub(super) struct Variant {
     pub(super) hostname: bool,
     /// True if the file gives the subnet.
     pub(super) subnet: bool,
+    /// True if the network has the option `one-interface`.
+    pub(super) one_interface: bool,
 }
 
 impl Variant {
@@ -104,7 +112,7 @@ impl Variant {
 }
 
 /// A variant and its steps.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Plan {
     pub(super) seed: u64,
     pub(super) variant: Variant,
@@ -120,6 +128,7 @@ impl Plan {
             depends_on: rng.random(),
             hostname: rng.random(),
             subnet: rng.random(),
+            one_interface: false,
         };
 
         // A bridge gives out its lowest free address. After the first `up`, a container that starts alone therefore
@@ -131,6 +140,11 @@ impl Plan {
         let events = shuffled_events(position / ROUND);
         steps.extend(events.into_iter().skip((position % ROUND) as usize).step_by(ROUND as usize).flatten());
         Self { seed, variant, steps }
+    }
+
+    /// Returns the same plan on a network with the option `one-interface`.
+    pub(super) fn with_one_interface(&self) -> Self {
+        Self { variant: Variant { one_interface: true, ..self.variant }, ..self.clone() }
     }
 }
 
@@ -153,6 +167,10 @@ fn shuffled_events(round: u64) -> Vec<Vec<Step>> {
         vec![Step::RestartDocker(pick(rng, &parts))],
         vec![pick(rng, &boots)(Part::Whole)],
         vec![pick(rng, &boots)(pick(rng, &[Part::Front, Part::Back]))],
+        vec![Step::JobAfterDown(pick(rng, &[Part::Front, Part::Back]))],
+        vec![Step::JobAfterPrune(pick(rng, &[Part::Front, Part::Back]))],
+        // The later steps expect each part on its own host.
+        vec![Step::Move(Service::App); 2],
     ];
     events.shuffle(rng);
     events

@@ -1,11 +1,12 @@
 //! The hosts of a layout, and the commands with which their administrator carries out a step.
 
+use std::collections::BTreeSet;
 use std::{fmt, fs};
 
 use anyhow::{Result, ensure};
-use pontoon_tests::lab::{Cluster, ComposeVersion, Project};
+use pontoon_tests::lab::{Cluster, ComposeVersion, IMAGE, Project};
 
-use super::files::{ComposeFile, PEER, admit_by_name};
+use super::files::{ComposeFile, PEER, WEB_PORT, admit_by_name};
 use super::plan::{MOST_WORKERS, Part, Plan, Service, Step, Variant, job_name};
 use super::podman::{self, has_podman};
 use super::side_by_side;
@@ -48,12 +49,14 @@ pub(super) struct Site<'a> {
     /// The application, and later the second project.
     pub(super) files: Vec<ComposeFile>,
     variant: Variant,
+    /// Services that run on the other host than their part.
+    moved: BTreeSet<Service>,
 }
 
 impl<'a> Site<'a> {
     pub(super) fn new(layout: Layout, cluster: &'a mut Cluster, plan: &Plan) -> Result<Self> {
         let file = ComposeFile::new(format!("shop{}", plan.seed), plan.variant, &Service::ALL);
-        let site = Self { layout, cluster, files: vec![file], variant: plan.variant };
+        let site = Self { layout, cluster, files: vec![file], variant: plan.variant, moved: BTreeSet::new() };
 
         admit_by_name(site.cluster, &site.admitted_names(plan))?;
         Ok(site)
@@ -79,9 +82,15 @@ impl<'a> Site<'a> {
         workers.chain([format!("{project}-app-1")]).chain((0..plan.steps.len()).map(job_name)).collect()
     }
 
-    pub(super) fn host_of(&self, service: Service) -> usize {
+    /// Returns the host of a service. Only the first project moves its services.
+    pub(super) fn host_in(&self, project: &str, service: Service) -> usize {
         let votes = (self.variant.part_of(service) == Part::Back) == self.variant.back_votes;
-        usize::from(self.layout == Layout::TwoHosts && !votes)
+        let has_moved = project == self.files[0].project && self.moved.contains(&service);
+        usize::from(self.layout == Layout::TwoHosts && votes == has_moved)
+    }
+
+    fn host_of(&self, service: Service) -> usize {
+        self.host_in(&self.files[0].project, service)
     }
 
     /// Carries out a step. [`Site::run_job`] has the command of [`Step::Run`].
@@ -107,6 +116,16 @@ impl<'a> Site<'a> {
                 self.compose(0, "down", &services)?;
                 self.first_up(&services)
             }
+            Step::JobAfterDown(part) => self.job_after(*part, |site, services| site.compose(0, "down", services)),
+            Step::JobAfterPrune(part) => self.job_after(*part, |site, services| {
+                site.compose(0, "stop", services)?;
+                site.cluster.client(site.host_of(services[0])).docker("system prune --force").map(drop)
+            }),
+            Step::Move(service) => {
+                self.compose(0, "rm --stop --force", &[*service])?;
+                self.moved = &self.moved ^ &BTreeSet::from([*service]);
+                self.compose(0, "up -d --no-deps", &[*service])
+            }
             Step::SecondProject(service) => self.add_second_project(*service),
             Step::RestartDocker(part) if has_podman(self.cluster) => self.restart_hosts(
                 *part,
@@ -128,11 +147,28 @@ impl<'a> Site<'a> {
                 is_application && services.contains(&service)
             }
             Step::SecondProject(restarted) => service == *restarted,
-            Step::DownAndUp(part) => is_application && self.variant.services_of(*part).contains(&service),
+            Step::Move(moved) => is_application && service == *moved,
+            Step::DownAndUp(part) | Step::JobAfterDown(part) | Step::JobAfterPrune(part) => {
+                is_application && self.variant.services_of(*part).contains(&service)
+            }
             Step::RestartDocker(part) | Step::Reboot(part) | Step::PowerCut(part) => {
                 self.variant.services_of(*part).contains(&service)
             }
         }
+    }
+
+    /// Removes the containers of a part, and runs a job that finds the other part on the network. The part then returns.
+    fn job_after(&self, part: Part, remove: fn(&Self, &[Service]) -> Result<()>) -> Result<()> {
+        let services = self.variant.services_of(part);
+        remove(self, &services)?;
+
+        let other = if part == Part::Front { Service::App } else { Service::Web };
+        let port = if part == Part::Front { 9000 } else { WEB_PORT };
+        let job =
+            format!("run --rm --net {}_default {IMAGE} nc {} {port} -e true", self.files[0].project, other.name());
+        self.cluster.client(self.host_of(services[0])).docker(&job)?;
+
+        self.first_up(&services)
     }
 
     /// Runs a job of `worker` that calls `app` and `db`. Returns the job's output.
@@ -159,7 +195,8 @@ impl<'a> Site<'a> {
     }
 
     fn services_on(&self, file: usize, host: usize) -> Vec<Service> {
-        self.files[file].services().filter(|service| self.host_of(*service) == host).collect()
+        let file = &self.files[file];
+        file.services().filter(|service| self.host_in(&file.project, *service) == host).collect()
     }
 
     /// Writes a project's present file on a host.

@@ -29,9 +29,9 @@ pub(super) struct Container {
     pub(super) instance: String,
     /// Time of the last start.
     pub(super) started: String,
-    /// The engine's view of the address. No verdict on Pontoon depends on this value.
+    /// The engine's view of the address. It excuses nothing on Pontoon.
     pub(super) address: String,
-    netns: Netns,
+    pub(super) netns: Netns,
 }
 
 /// Containers by name.
@@ -46,22 +46,25 @@ pub(super) fn survey(site: &Site) -> Result<Survey> {
                 let name = format!("{}-{}-{replica}", file.project, service.name());
                 let look = || Container::inspect(site, &name, &file.project, service);
                 let container = wait_for(&format!("{name} to listen"), START, look);
-                survey.insert(name.clone(), container.with_context(|| log(site, &name, service))?);
+                survey.insert(
+                    name.clone(),
+                    container.with_context(|| log(site, &name, site.host_in(&file.project, service)))?,
+                );
             }
         }
     }
     Ok(survey)
 }
 
-fn log(site: &Site, name: &str, service: Service) -> String {
-    let output = site.cluster.client(site.host_of(service)).docker_command(&["logs", "--tail", "3", name]).output();
+fn log(site: &Site, name: &str, host: usize) -> String {
+    let output = site.cluster.client(host).docker_command(&["logs", "--tail", "3", name]).output();
     let errors = output.map(|output| output.stderr).unwrap_or_default();
     format!("the log ends with {:?}", String::from_utf8_lossy(&errors))
 }
 
 impl Container {
     fn inspect(site: &Site, name: &str, project: &str, service: Service) -> Result<Self> {
-        let host = site.host_of(service);
+        let host = site.host_in(project, service);
         let inspected = site.cluster.client(host).get(&format!("/containers/{name}/json"))?;
         let state = &inspected["State"];
         ensure!(state["Status"] == "running", "{state}");

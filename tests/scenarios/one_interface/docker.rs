@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE, OUTSIDE6};
 use pontoon_tests::refusal::fails_with;
-use pontoon_tests::wait_for;
+use pontoon_tests::{elapse, wait_for};
 
 use super::rows::{Subject, connect, converse, listen};
 use super::{CREATE, SOON, TARGET, is_clean, start, warns};
@@ -104,6 +104,11 @@ fn traffic_outlasts_pontoond_and_docker_with_newest_engine() -> Result<()> {
         wait_for("the end of the restore", SOON, || web.has_one_address(false))?;
         counts_bytes(cluster, 0, "web", &web).context("after a live restore")?;
 
+        // The fast path then returns as a program beside the swap.
+        for switch in ["off", "on"] {
+            cluster.cli(0).run(&format!("cluster set fast-path={switch}"))?;
+        }
+
         let damages = [
             "nft delete $(nft list tables | grep '[.]one$')",
             "ip link del $(ip -o link | grep -o 'veth[0-9a-f]*-pt' | head -1)",
@@ -152,7 +157,7 @@ fn loses_no_datagram_at_a_kill(cluster: &mut Cluster, web: &Subject) -> Result<(
 
             sent += 1;
             // The pause spreads the datagrams over the restart.
-            std::thread::sleep(Duration::from_micros(100));
+            elapse(Duration::from_micros(100));
         }
         println!("0 of {sent} datagrams are lost");
         restart.join().expect("the restart does not panic").map(drop)

@@ -12,6 +12,7 @@ use super::{CREATE, SOON, start, warns};
 use crate::docker::{NEWEST, on_engines, on_site};
 use crate::doctor::is_well;
 use crate::services::shows;
+use crate::why::blames;
 
 #[test]
 fn rules_and_ports_hold_with_newest_engine() -> Result<()> {
@@ -61,6 +62,7 @@ fn egress_rules_hold(cluster: &mut Cluster, web: &Subject, own: IpAddr) -> Resul
     ensure!(far.accept().is_err(), "a forbidden connection has arrived");
     engine.docker(&job(&format!("{OUTSIDE}:80")))?;
     shows(cluster, 0, "policy drops app", |drops| drops.to_string().contains(&OUTSIDE.to_string()))?;
+    blames(cluster, 0, &format!("web {OUTSIDE}:80"), ("failure egress", "no egress rule"))?;
     is_well(cluster, 0)?;
 
     // The container can wake Docker's interface, with its old address.

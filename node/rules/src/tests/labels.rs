@@ -299,7 +299,11 @@ fn a_wrong_key_gets_its_cure_and_a_foreign_key_gets_none() {
         (network, "pontoon.discovery", "run pontoon network set 'a b' --discover PREFIX"),
         (KeyPlace::Container, "pontoon.discover", "create the network in Docker with -o discover=PREFIX"),
         (network, "pontoon.internal", "create the network in Docker with --internal"),
-        (network, "pontoon.firewall", "use one of pontoon.policy, pontoon.egress, pontoon.allow-routers"),
+        (
+            network,
+            "pontoon.firewall",
+            "use one of pontoon.policy, pontoon.egress, pontoon.allow-routers, pontoon.one-interface",
+        ),
         (KeyPlace::Other, "pontoon.publish", "give containers the label pontoon.publish"),
     ] {
         assert!(place.ignores(key), "{key}");

@@ -9,6 +9,7 @@ use pontoon_store::model::id::EndpointId;
 use crate::error::{DaemonError, ErrorKind};
 use crate::features::diagnosis::{Running, blocking, running};
 use crate::features::egress::Egress;
+use crate::features::one_interface::OneInterface;
 use crate::kernel::{self, connection};
 use crate::member::Member;
 
@@ -38,7 +39,9 @@ pub(in crate::api) async fn judge(
         blocking(move || kernel::in_sandbox(&sandbox, find_routes).map_err(|error| error.to_string())).await;
     let addresses = addresses.map_err(|reason| DaemonError::new(ErrorKind::Kernel, reason, "ask again"))?;
 
-    let sources = filter.sources(id);
+    let mut sources = filter.sources(id);
+    sources.extend(member.feature::<OneInterface>().own_addresses(&sources));
+
     let mut problems = filter.problems();
     problems.retain(|problem| problem.endpoints.is_empty() || problem.endpoints.contains(&id));
     let problems = Vec::from_iter(problems.into_iter().map(|problem| problem.warning));

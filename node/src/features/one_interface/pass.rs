@@ -1,6 +1,7 @@
 //! One pass: derive the containers, converge those that need it, write the host's objects. All calls block.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::Ordering;
 
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::features::one_interface::{self, Container, Obstacle, is_wanted};
@@ -8,7 +9,7 @@ use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::state::State;
 
 use super::container::{Known, Surroundings};
-use super::{OneInterface, unloadable};
+use super::{OneInterface, Outcome, unloadable};
 use crate::error::DaemonError;
 use crate::kernel::host_access::HostWriter;
 use crate::kernel::one_interface::{OneInterfaceKernel, outer_ports};
@@ -60,6 +61,15 @@ impl Progress {
     /// Returns whether a container waits for something that no event tells.
     pub(super) fn is_unsettled(&self) -> bool {
         self.known.values().any(Known::is_unsettled)
+    }
+
+    fn outcome(&self) -> Outcome {
+        let known = || self.known.values();
+
+        Outcome {
+            swaps: known().flat_map(|own| &own.swaps).map(|(_, swap)| swap.clone()).collect(),
+            obstacles: known().filter_map(|own| Some((own.container.clone(), own.obstacle.clone()?))).collect(),
+        }
     }
 
     /// Ends the swaps of the known containers that are not `present`. Returns whether there was one.
@@ -160,8 +170,9 @@ impl OneInterface {
             _ => {}
         }
 
-        // Docker gives the address of an ended container to the next one.
-        let has_ended = progress.end_missing(&present)?;
+        // Docker gives the address of an ended container to the next one. During a rejoin, a missing container returns.
+        let is_rejoining = member.local_endpoints.is_rejoining.load(Ordering::Relaxed);
+        let has_ended = !is_rejoining && progress.end_missing(&present)?;
 
         // A container keeps its swap after its network has lost the option. Only the kernel knows such a container.
         let is_thorough = *extent == Extent::Everything || !progress.is_complete;
@@ -170,14 +181,15 @@ impl OneInterface {
 
         let converged = self.converge(progress, member, &due, extent);
         progress.known.retain(|_, known| known.is_of_interest());
-        let obstacles = progress.known.values().filter_map(|own| Some((own.container.clone(), own.obstacle.clone()?)));
-        *self.obstacles.lock() = obstacles.collect();
+        let outcome = progress.outcome();
+        let swaps = outcome.swaps.clone();
+        *self.outcome.lock() = outcome;
 
         if is_thorough {
             progress.host(&self.names)?.doubt_routes();
         }
         if is_thorough || has_ended || !due.is_empty() || *extent == Extent::HostRules {
-            self.write_host(progress)?;
+            progress.host(&self.names)?.write(&swaps)?;
         }
         progress.is_complete = true;
         converged
@@ -226,12 +238,6 @@ impl OneInterface {
         one_interface::is_running(&member.view(), container, &observed.seen)
     }
 
-    fn write_host(&self, progress: &mut Progress) -> Result<(), DaemonError> {
-        let swaps =
-            Vec::from_iter(progress.known.values().flat_map(|known| &known.swaps).map(|(_, swap)| swap.clone()));
-        Ok(progress.host(&self.names)?.write(&swaps)?)
-    }
-
     /// Removes the host's objects if no network has the option, and no container has a swap. Returns true afterwards.
     pub(super) fn retire(&self, member: &Member) -> Result<bool, DaemonError> {
         let progress = &mut *self.progress.lock();
@@ -247,7 +253,7 @@ impl OneInterface {
     /// Gives Docker's containers their gateway interfaces back, and removes the host's objects.
     pub(super) fn remove(&self) -> Result<(), DaemonError> {
         let mut progress = std::mem::take(&mut *self.progress.lock());
-        self.obstacles.lock().clear();
+        *self.outcome.lock() = Outcome::default();
 
         progress.end_missing(&BTreeMap::new())?;
         Ok(progress.host(&self.names)?.remove()?)

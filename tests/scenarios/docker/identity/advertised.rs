@@ -32,6 +32,7 @@ pub(super) fn is_named_and_cured(cluster: &mut Cluster) -> Result<()> {
         let question = format!("{client} {advertised}:9092");
         let step = blames(cluster, 1, &question, ("failure network", "default route of broker on h1"))?;
         ensure!(step["cure"].to_string().contains("advertised address to the name broker"), "{step}");
+        ensure!(step["cure"].to_string().contains("pontoon network set app --one-interface"), "{step}");
     }
     cluster.engine(0).docker("rm -f first")?;
     cluster.engine(1).docker("rm -f same twin")?;
@@ -46,6 +47,12 @@ pub(super) fn is_named_and_cured(cluster: &mut Cluster) -> Result<()> {
     }
 
     datagrams_count_too(cluster)?;
+
+    // The first cure needs no setting of the program.
+    cluster.cli(0).run("network set app --one-interface")?;
+    cluster.engine(0).docker("restart -t 0 broker")?;
+    wait_for("the option", SOON, || cluster.engine(1).docker_args(&["exec", "client", "sh", "-c", CLIENT]))?;
+    cluster.cli(0).run("network set app --one-interface=off")?;
 
     cluster.engine(0).docker("rm -f broker")?;
     start_broker(cluster, "broker")?;

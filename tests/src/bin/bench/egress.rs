@@ -51,10 +51,11 @@ const CALM: Duration = Duration::from_millis(300);
 const TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Measurements of each way out.
-const MEASUREMENTS: &[Measurement<WayOut>] =
+pub(crate) const MEASUREMENTS: &[Measurement<WayOut>] =
     &[(ROUNDS, Unit::Time, WayOut::packets), (ROUNDS, Unit::Time, WayOut::connection)];
 /// Columns of the [`MEASUREMENTS`].
-const HEADER: [&str; 8] = ["", "path", "UDP packet", "ratio", "UDP round trip", "ratio", "connection", "ratio"];
+pub(crate) const HEADER: [&str; 8] =
+    ["", "path", "UDP packet", "ratio", "UDP round trip", "ratio", "connection", "ratio"];
 
 /// Host with [`LEAST_FILTER`].
 const LEAST_HOST: usize = 3;
@@ -236,10 +237,12 @@ fn unused_rule(rule: u16) -> (String, String) {
     (target, ports)
 }
 
-/// The sockets of a container and of its server on the far side.
-struct WayOut {
+/// The sockets of a client and of its server.
+pub(crate) struct WayOut {
     name: String,
     client: Netns,
+    /// Address at which the client reaches the listener.
+    called: SocketAddr,
     listener: TcpListener,
     sender: UdpSocket,
     receiver: UdpSocket,
@@ -249,12 +252,33 @@ impl WayOut {
     fn open(name: String, cluster: &Cluster, client: Netns, target: SocketAddr) -> Result<Self> {
         let listener = cluster.outside().enter(|| Ok(TcpListener::bind(target)?))?;
         let receiver = cluster.outside().enter(|| Ok(UdpSocket::bind(target)?))?;
+
+        let called = [listener.local_addr()?, receiver.local_addr()?];
+        Self::connect(name, client, called, listener, receiver)
+    }
+
+    /// Opens a server at the wildcard and the port of `called`, which may be a published port.
+    pub(crate) fn between(name: String, client: Netns, server: &Netns, called: SocketAddr) -> Result<Self> {
+        let listener = server.enter(|| Ok(TcpListener::bind(("0.0.0.0", called.port()))?))?;
+        let receiver = server.enter(|| Ok(UdpSocket::bind(("0.0.0.0", called.port()))?))?;
+
+        Self::connect(name, client, [called; 2], listener, receiver)
+    }
+
+    /// The addresses are those of the listener and of the receiver, as the client calls them.
+    fn connect(
+        name: String,
+        client: Netns,
+        [called, sent_to]: [SocketAddr; 2],
+        listener: TcpListener,
+        receiver: UdpSocket,
+    ) -> Result<Self> {
         let sender = client.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
 
-        sender.connect(receiver.local_addr()?)?;
+        sender.connect(sent_to)?;
         sender.set_read_timeout(Some(TIMEOUT))?;
         receiver.set_read_timeout(Some(TIMEOUT))?;
-        Ok(Self { name, client, listener, sender, receiver })
+        Ok(Self { name, client, called, listener, sender, receiver })
     }
 
     /// Returns the nanoseconds for a UDP packet, and for its round trip.
@@ -269,10 +293,8 @@ impl WayOut {
 
     /// Returns the nanoseconds to open, accept and close a connection.
     fn connection(&self) -> Result<Vec<f64>> {
-        let server = self.listener.local_addr()?;
-
         // The server's end closes first, so that `TIME_WAIT` does not use up the client's ports.
-        let connect = || TcpStream::connect(server).and_then(|_client| self.listener.accept().map(drop));
+        let connect = || TcpStream::connect(self.called).and_then(|_client| self.listener.accept().map(drop));
         self.client.enter(|| Ok(vec![nanoseconds(connect)?]))
     }
 }

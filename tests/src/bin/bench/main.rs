@@ -24,6 +24,7 @@ mod memory;
 mod minority;
 mod names;
 mod observers;
+mod one_interface;
 mod path;
 mod podman;
 mod policy;
@@ -125,6 +126,8 @@ enum Part {
     Egress,
     /// Packets and connections under egress rules, compared with the last release
     ReleaseEgress,
+    /// Packets and `docker run` with the option `one-interface`, compared with a network without it
+    OneInterface,
     /// Kernel setup for 10,000 remote endpoints, compared with `bridge -batch`, `ip -batch` and rtnetlink
     Program,
     /// Memory and idle processor time, compared with etcd
@@ -229,6 +232,7 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         Part::Policy => policy::measure(runtime)?,
         Part::Egress => egress::measure(runtime, line.rules)?,
         Part::ReleaseEgress => vec![egress::beside_release(runtime, line.release.program()?)?],
+        Part::OneInterface => one_interface::measure()?,
         Part::Program => vec![program::measure(runtime)?],
         Part::Memory => vec![memory::measure(runtime, scope)?],
         Part::Names => names::measure()?,

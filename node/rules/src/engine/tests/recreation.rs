@@ -256,3 +256,26 @@ fn an_engine_has_containers_on_a_network_by_its_report_or_by_an_endpoint() {
     world.reported(world.me, &app, "a", &["unstarted"]);
     assert_eq!(has(&world), [true, true]);
 }
+
+#[test]
+fn a_creation_changes_the_option_one_interface_only_if_it_names_a_value() {
+    let mut world = World::new();
+    let plain = world.network("app");
+    let key = "pontoon.one-interface";
+    let with_option = Network { labels: label(key, "true"), ..plain.clone() };
+
+    for (existing, option, set, warnings) in [
+        (&plain, Some(""), Some("true"), 0),
+        (&with_option, Some("true"), None, 0),
+        (&with_option, Some("false"), Some("false"), 0),
+        (&with_option, None, None, 1),
+    ] {
+        let options = option.map(|text| label("one-interface", text)).unwrap_or_default();
+        let written = &EngineSpec { options, ..EngineSpec::default() };
+        let creation = Creation { request: &CreateNetwork::default(), labels: &Labels::new(), written };
+
+        let amended = creation.amend(&world.state, existing).unwrap();
+        assert_eq!(amended.change.map(|change| change.set_labels), set.map(|value| label(key, value)), "{option:?}");
+        assert_eq!(amended.warnings.len(), warnings);
+    }
+}

@@ -345,3 +345,26 @@ fn a_default_route_past_the_filtered_bridges_is_a_bypass() {
         assert_eq!(texts(container.other_interfaces(&ways, "pontoon_gw")), expected.as_slice(), "{ways:?}");
     }
 }
+
+#[test]
+fn an_outer_port_takes_the_binding_and_dockers_port_stays_closed() {
+    let mut host = Host::new();
+    host.join(10, 1, 1);
+    host.port("veth1", Some(1), Some(5));
+    host.port("veth2", Some(2), None);
+    for outer in ["veth1-pt", "veth2-pt", "veth3-pt"] {
+        host.port(outer, None, None);
+    }
+
+    let plan = host.plan();
+    assert_eq!(Vec::from_iter(plan.bound.keys()), ["veth1-pt"]);
+    assert_eq!(plan.closed, set(&["veth1", "veth3-pt"]));
+    assert_eq!(host.bindings.unbound_notice(&fixtures::sandbox(1).netns, &host.container(), &plan), None);
+
+    // A hold spares the outer port of an open container, and no other.
+    host.join(11, 1, 3);
+    assert_eq!(host.plan().released, Some(set(&["veth2", "veth2-pt"])));
+
+    host.stop(10);
+    assert_eq!(host.plan().closed, set(&["veth1", "veth1-pt", "veth3-pt"]));
+}
