@@ -16,10 +16,7 @@
 // Places in a frame.
 #define TO_MAC 0
 #define FROM_MAC ETH_ALEN
-// Places in a header of IPv4, of IPv6, of TCP and of ICMP.
-#define IPV4_CHECKSUM 10
-#define IPV4_SOURCE 12
-#define IPV4_DESTINATION 16
+// Places in a header of IPv6, of TCP and of ICMP.
 #define IPV6_SOURCE 8
 #define IPV6_DESTINATION 24
 #define TCP_CHECKSUM 16
@@ -39,8 +36,6 @@
 #define OVERRIDE 0x20
 #define TARGET_MAC_OPTION 2
 
-static long (*mend_header)(struct __sk_buff *skb, __u32 offset, __u64 from, __u64 to,
-                           __u64 size) = (void *)BPF_FUNC_l3_csum_replace;
 static long (*mend_transport)(struct __sk_buff *skb, __u32 offset, __u64 from, __u64 to,
                               __u64 flags) = (void *)BPF_FUNC_l4_csum_replace;
 static __s64 (*checksum_of)(void *from, __u32 from_size, void *to, __u32 to_size, __u32 seed) = (void *)BPF_FUNC_csum_diff;
@@ -104,10 +99,21 @@ INLINE int is_same_address(const struct address *a, const struct address *b) {
            a->words[3] == b->words[3];
 }
 
-INLINE int has_address(struct __sk_buff *skb, __u32 place, const struct address *wanted, int is_ipv6) {
-    struct address found = {};
-    long error = is_ipv6 ? load_bytes(skb, place, &found, 16) : load_bytes(skb, place, &found, 4);
-    return !error && is_same_address(&found, wanted);
+INLINE int has_ipv6_address(struct __sk_buff *skb, __u32 place, const struct address *wanted) {
+    struct address found;
+    return !load_bytes(skb, place, &found, sizeof(found)) && is_same_address(&found, wanted);
+}
+
+// Turns a sum of words into their checksum.
+INLINE __u16 folded(__u32 sum) {
+    sum = (sum & 0xffff) + (sum >> 16);
+    return ~(sum + (sum >> 16));
+}
+
+// Returns the receiver of a frame, or 0 for a frame that is too short.
+INLINE struct mac *receiver_of(struct __sk_buff *skb) {
+    struct mac *to = (void *)(long)skb->data;
+    return (void *)(to + 1) <= (void *)(long)skb->data_end ? to : 0;
 }
 
 INLINE struct swap *swap_of(struct __sk_buff *skb) {
@@ -156,9 +162,7 @@ INLINE int answer_solicitation(struct __sk_buff *skb, const struct address *addr
 
     // The pseudo-header also has the length and the protocol.
     __u32 seed = NET16(sizeof(message) - 2 * sizeof(struct address)) + NET16(IPPROTO_ICMPV6);
-    __u32 sum = checksum_of(0, 0, &message, sizeof(message), seed);
-    sum = (sum & 0xffff) + (sum >> 16);
-    message.checksum = ~(sum + (sum >> 16));
+    message.checksum = folded(checksum_of(0, 0, &message, sizeof(message), seed));
 
     return !store_bytes(skb, 0, macs, sizeof(macs), 0) &&
            !store_bytes(skb, ETH_HLEN + IPV6_SOURCE, &message, sizeof(message), 0);
@@ -170,20 +174,26 @@ INLINE int answer(struct __sk_buff *skb, const struct address *address, const st
     return skb->protocol == NET16(ETH_P_IPV6) && answer_solicitation(skb, address, mac, flags);
 }
 
-// Replaces an address in the header of IPv4 at `header`. The sum of that header stays the same.
-INLINE long replace_ipv4(struct __sk_buff *skb, __u32 header, __u32 field, __u32 old, __u32 new) {
-    return store_bytes(skb, header + field, &new, sizeof(new), 0) ||
-           mend_header(skb, header + IPV4_CHECKSUM, old, new, sizeof(new));
+// Replaces the source or the destination in the header of IPv4 at `place`, which `ip` has. The sum of that header stays
+// the same (RFC 1624). Returns false for a header with another address.
+INLINE int replace_ipv4(struct __sk_buff *skb, __u32 place, struct iphdr *ip, int is_source, __u32 old, __u32 new) {
+    __u32 *address = is_source ? &ip->saddr : &ip->daddr;
+    if (*address != old)
+        return 0;
+
+    *address = new;
+    ip->check = folded((__u16)~ip->check + (~old >> 16) + (~old & 0xffff) + (new >> 16) + (new & 0xffff));
+    return !store_bytes(skb, place, ip, sizeof(*ip), 0);
 }
 
 // Translates the container's address, which is the source or the destination. Returns false for another address.
 INLINE int translate_ipv4(struct __sk_buff *skb, int is_source, const struct address *from, const struct address *to) {
-    __u32 field = is_source ? IPV4_SOURCE : IPV4_DESTINATION;
     __u32 old = from->words[0], new = to->words[0];
-    struct transport header = transport_of_ipv4(skb);
-    if (!has_address(skb, ETH_HLEN + field, from, 0) || replace_ipv4(skb, ETH_HLEN, field, old, new))
+    struct iphdr ip;
+    if (load_bytes(skb, ETH_HLEN, &ip, sizeof(ip)) || !replace_ipv4(skb, ETH_HLEN, &ip, is_source, old, new))
         return 0;
 
+    struct transport header = transport_behind(&ip);
     if (header.protocol == IPPROTO_TCP)
         return !mend_transport(skb, header.place + TCP_CHECKSUM, old, new, BPF_F_PSEUDO_HDR | sizeof(new));
     if (header.protocol == IPPROTO_UDP)
@@ -197,8 +207,9 @@ INLINE int translate_ipv4(struct __sk_buff *skb, int is_source, const struct add
 
     // An error quotes a packet of the other direction.
     __u32 quote = header.place + ICMP_QUOTE;
-    __u32 quoted_field = is_source ? IPV4_DESTINATION : IPV4_SOURCE;
-    return !has_address(skb, quote + quoted_field, from, 0) || !replace_ipv4(skb, quote, quoted_field, old, new);
+    if (!load_bytes(skb, quote, &ip, sizeof(ip)))
+        replace_ipv4(skb, quote, &ip, !is_source, old, new);
+    return 1;
 }
 
 INLINE int translate_ipv6(struct __sk_buff *skb, int is_source, const struct address *from, const struct address *to) {
@@ -206,7 +217,7 @@ INLINE int translate_ipv6(struct __sk_buff *skb, int is_source, const struct add
     struct address old = *from, new = *to;
     struct transport header = transport_of_ipv6(skb);
     // IPv6 has no checksum that makes up for the new address, so the sum that a card has reported changes.
-    if (header.protocol == UNREADABLE || !has_address(skb, place, from, 1) ||
+    if (header.protocol == UNREADABLE || !has_ipv6_address(skb, place, from) ||
         store_bytes(skb, place, &new, sizeof(new), BPF_F_RECOMPUTE_CSUM))
         return 0;
 
@@ -224,7 +235,7 @@ INLINE int translate_ipv6(struct __sk_buff *skb, int is_source, const struct add
         return 0;
 
     __u32 quoted = header.place + ICMP_QUOTE + (is_source ? IPV6_DESTINATION : IPV6_SOURCE);
-    if (type >= FIRST_INFORMATIONAL || !has_address(skb, quoted, from, 1))
+    if (type >= FIRST_INFORMATIONAL || !has_ipv6_address(skb, quoted, from))
         return 1;
     return !store_bytes(skb, quoted, &new, sizeof(new), 0) &&
            !mend_transport(skb, header.place + ICMP_CHECKSUM, 0, difference, 0);
@@ -238,8 +249,8 @@ INLINE int translate(struct __sk_buff *skb, int is_source, const struct address 
 
 // Ingress of the container's port, before the fast path. No frame to the gateway enters the overlay.
 SEC("classifier") int pontoon_swap_out(struct __sk_buff *skb) {
-    struct mac *to = (void *)(long)skb->data;
-    if ((void *)(to + 1) > (void *)(long)skb->data_end)
+    struct mac *to = receiver_of(skb);
+    if (!to)
         return CONTINUE;
 
     struct mac gateway = GATEWAY_MAC;
@@ -271,9 +282,8 @@ SEC("classifier") int pontoon_swap_in(struct __sk_buff *skb) {
         return redirect(skb->ifindex, 0);
 
     // The bridge also floods the frames of other containers.
-    struct mac to;
-    if (load_bytes(skb, TO_MAC, &to, sizeof(to)) || !is_same_mac(&to, &outer) ||
-        !translate(skb, 0, &swap->outer, &swap->own))
+    struct mac *to = receiver_of(skb);
+    if (!to || !is_same_mac(to, &outer) || !translate(skb, 0, &swap->outer, &swap->own))
         return TC_ACT_SHOT;
 
     struct mac macs[2] = {swap->own_mac, GATEWAY_MAC};

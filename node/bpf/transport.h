@@ -48,13 +48,16 @@ struct transport {
     __u32 place;
 };
 
+INLINE struct transport transport_behind(const struct iphdr *ip) {
+    int is_later_fragment = ip->frag_off & NET16(0x1fff);
+    return (struct transport){is_later_fragment ? NO_TRANSPORT : ip->protocol, ETH_HLEN + 4 * ip->ihl};
+}
+
 INLINE struct transport transport_of_ipv4(struct __sk_buff *skb) {
     struct iphdr ip;
     if (load_bytes(skb, ETH_HLEN, &ip, sizeof(ip)))
         return (struct transport){UNREADABLE};
-
-    int is_later_fragment = ip.frag_off & NET16(0x1fff);
-    return (struct transport){is_later_fragment ? NO_TRANSPORT : ip.protocol, ETH_HLEN + 4 * ip.ihl};
+    return transport_behind(&ip);
 }
 
 INLINE struct transport transport_of_ipv6(struct __sk_buff *skb) {

@@ -1,7 +1,7 @@
 //! The option with podman and CNI. Their containers then have no second interface at all.
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{IMAGE, Netns, OUTSIDE, OUTSIDE6, Options, Software, run_with};
+use pontoon_tests::lab::{IMAGE, LAN_INTERFACE, Netns, OUTSIDE, OUTSIDE6, Options, Software, run_with};
 use pontoon_tests::wait_for;
 use serde_json::json;
 
@@ -41,6 +41,13 @@ pub(crate) fn with_cni() -> Result<()> {
         web.has_ipv6_as_on_a_bridge()?;
         web.serves_datagrams()?;
         call.run("CHECK")?;
+
+        // A veth leaves the checksums to a card that never comes. Without offloads, each receiver tests them.
+        for (netns, device) in [(&web.container, "eth0"), (&web.host, LAN_INTERFACE), (&web.host, "pontoon_gw")] {
+            netns.run("ethtool", &["--offload", device, "tx", "off", "rx", "off"])?;
+        }
+        web.is_as_on_a_bridge().and_then(|_| web.has_ipv6_as_on_a_bridge()).context("with whole checksums")?;
+        web.serves_datagrams()?;
 
         let before = received(&web.container)?;
         web.container.run("ping", &["-c1", "-W5", "-s1000", &OUTSIDE.to_string()])?;
