@@ -40,6 +40,7 @@
 //! - `runs`: single containers, for `pontoon why`
 //! - `plugin`: plugin socket
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
+//! - `clients`: the commands and programs that are connected to the engine; `go_modules` reads their files
 //! - `identity`: names and labels of a container before it runs
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `start`: addresses for a container; `starter` finds its name
@@ -66,6 +67,7 @@ mod endpoint;
 mod engine;
 mod exits;
 pub(crate) mod foreign;
+mod go_modules;
 mod identity;
 mod ignored;
 mod inspections;

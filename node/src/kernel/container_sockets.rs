@@ -134,7 +134,7 @@ fn dump(family: Family, states: StateFlags) -> Option<Vec<InetResponse>> {
 }
 
 /// Returns the request that lists the TCP sockets of a family, or that aborts one socket.
-fn request(family: Family, states: StateFlags, aborted: Option<SocketId>) -> Vec<u8> {
+pub(super) fn request(family: Family, states: StateFlags, aborted: Option<SocketId>) -> Vec<u8> {
     let aborts = aborted.is_some();
     let mut message = NetlinkMessage::from(SockDiagMessage::InetRequest(InetRequest {
         family: if family == Family::V4 { diag::AF_INET } else { diag::AF_INET6 },

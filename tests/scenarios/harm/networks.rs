@@ -2,15 +2,21 @@
 //!
 //! `PONTOON_ROUNDS` sets the number of rounds of the race; `make test-compose` sets the variable.
 
+use std::io::{self, BufRead, BufReader};
+use std::net::Shutdown;
+use std::os::unix::net::{UnixListener, UnixStream};
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
 use std::time::Duration;
-use std::{env, fs};
+use std::{env, fs, thread};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project};
+use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project, python_with_docker_py};
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
-use crate::docker::{appears, on_engines};
+use crate::docker::{appears, on_engines, on_site};
 use crate::services::{items, mentions, shows};
 
 /// Number of rounds without `PONTOON_ROUNDS`.
@@ -139,6 +145,16 @@ impl<'a> Shop<'a> {
         self.ping_shows("100% packet loss")
     }
 
+    /// Opens the network, and gives the file an enforced policy. A new `mark` makes Compose see a change.
+    fn prepare_stricter(&mut self, mark: &str) -> Result<()> {
+        self.cluster.cli(0).run("policy mode shop_default off")?;
+        self.network = json!({ "labels": { "pontoon.policy": "enforce", "mark": mark } });
+
+        let labels = known(self.cluster, 0, "shop_default")?["labels"].take();
+        ensure!(labels["pontoon.policy"] != "enforce", "the network is still closed: {labels}");
+        Ok(())
+    }
+
     fn refuses_internal(&self) -> Result<()> {
         let error = self.run(0, "up -d").err().context("Compose reports a success")?.to_string();
         ensure!(error.contains("cannot change: internal") && error.contains("docker compose down"), "{error}");
@@ -202,6 +218,13 @@ fn a_job_finds_a_shared_network_directly_after_a_down_or_a_prune() -> Result<()>
         let engine = cluster.engine(0);
         let job = || engine.docker(&format!("run --rm --net shop_default {IMAGE} true"));
 
+        // A program that only watches the engine is no reason to wait.
+        let events =
+            "import docker; events = docker.from_env(version='auto').events(); print(flush=True); list(events)";
+        let mut python = python_with_docker_py()?;
+        python.args(["-c", events]).env("DOCKER_HOST", unix(&engine.socket()));
+        let _watcher = Background::after_first_line(python)?;
+
         for round in 1..=rounds {
             shop.run(0, "down")?;
             job().with_context(|| format!("round {round}, after down"))?;
@@ -212,16 +235,117 @@ fn a_job_finds_a_shared_network_directly_after_a_down_or_a_prune() -> Result<()>
             }
 
             // The copy is back, and a changed file still takes effect.
-            shop.network = json!({ "labels": { "round": round.to_string() } });
+            shop.prepare_stricter(&round.to_string())?;
             shop.run(0, "up -d")?;
-            let label = known(cluster, 0, "shop_default")?["labels"]["round"].take();
-            ensure!(label == json!(round.to_string()), "round {round} has the label {label}");
+            shop.is_enforced().with_context(|| format!("round {round}"))?;
         }
+        Ok(())
+    })
+}
 
-        shop.run(0, "down")?;
-        shop.network = json!({ "labels": { "pontoon.policy": "enforce" } });
-        shop.run(0, "up -d")?;
-        shop.is_enforced()
+fn unix(socket: &Path) -> String {
+    format!("unix://{}", socket.display())
+}
+
+/// A process that ends with this value.
+struct Background(Child);
+
+impl Background {
+    /// Starts a command, and waits for the first line of its output.
+    fn after_first_line(mut command: Command) -> Result<Self> {
+        let mut process = Self(command.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?);
+
+        let output = process.0.stdout.as_mut().context("no output")?;
+        ensure!(BufReader::new(output).read_line(&mut String::new())? > 0, "{command:?} has ended");
+        Ok(process)
+    }
+}
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Passes the connections of a new socket on to another socket, as a proxy or a tunnel of SSH does.
+fn relay(from: &Path, to: PathBuf) -> Result<()> {
+    let listener = UnixListener::bind(from)?;
+    let pass_on = |mut source: UnixStream, mut sink: UnixStream| {
+        thread::spawn(move || {
+            let _ = io::copy(&mut source, &mut sink);
+            sink.shutdown(Shutdown::Both)
+        })
+    };
+
+    thread::spawn(move || -> io::Result<()> {
+        loop {
+            let (client, _) = listener.accept()?;
+            let server = UnixStream::connect(&to)?;
+            pass_on(client.try_clone()?, server.try_clone()?);
+            pass_on(server, client);
+        }
+    });
+    Ok(())
+}
+
+/// Begins a `down` on the first host that never ends. Only its file tells the project, so it can explain each removal.
+fn endless_down(cluster: &Cluster) -> Result<Background> {
+    let file = cluster.file("blog.yaml");
+    let service =
+        json!({ "image": IMAGE, "network_mode": "none", "stop_signal": "SIGCONT", "stop_grace_period": "1h" });
+    fs::write(&file, json!({ "name": "blog", "services": { "slow": service } }).to_string())?;
+
+    let compose = |words: &[&str]| -> Result<Command> {
+        let mut command = ComposeVersion::Newest.command()?;
+        command.env("DOCKER_HOST", unix(&cluster.engine(0).socket())).arg("--file").arg(&file).args(words);
+        Ok(command)
+    };
+    ensure!(compose(&["up", "-d"])?.status()?.success(), "the project blog does not start");
+
+    let down = Background(compose(&["down"])?.spawn()?);
+    wait_for("the signal", PATIENCE, || {
+        let events = cluster.engine(0).docker("events --since 10m --until 0s --filter event=kill")?;
+        ensure!(events.contains("blog"), "{events}");
+        Ok(())
+    })?;
+    Ok(down)
+}
+
+#[test]
+fn a_deployment_without_a_visible_command_takes_effect_during_a_down_with_the_newest_engine() -> Result<()> {
+    const TCP: &str = "tcp://127.0.0.1:2375";
+    let listen = |cluster: &mut Cluster, host| {
+        cluster.engine_mut(host).args_mut().extend(["--tls=false", "--host", TCP].map(str::to_owned));
+        Ok(())
+    };
+
+    on_site(&TWO, listen, |cluster| {
+        let mut shop = Shop::start(cluster, ComposeVersion::Newest, json!({}))?;
+        let socket = cluster.engine(0).socket();
+        let relayed = cluster.file("relay.sock");
+        relay(&relayed, socket.clone())?;
+        let _down = endless_down(cluster)?;
+
+        // The relay hides the command. Under another name, Compose is just a program with its library.
+        for (way, host) in [("tcp", TCP.to_owned()), ("relay", unix(&relayed)), ("library", unix(&socket))] {
+            shop.prepare_stricter(way)?;
+            let file = cluster.file("stricter.yaml");
+            let mut network = shop.network.clone();
+            network["driver"] = "pontoon".into();
+            network["ipam"] = json!({ "driver": "pontoon" });
+            let services = json!({ "web": { "image": IMAGE, "container_name": "c0" } });
+            fs::write(&file, json!({ "services": services, "networks": { "default": network } }).to_string())?;
+
+            let mut up = ComposeVersion::Newest.command()?;
+            up.arg0("deployer").env("DOCKER_HOST", host).stdin(Stdio::null());
+            up.arg("--file").arg(&file).args(["--project-name", "shop", "up", "-d"]);
+            let output = cluster.hosts()[0].netns.enter(|| Ok(up.output()?))?;
+
+            ensure!(output.status.success(), "{way}: {}", String::from_utf8_lossy(&output.stderr));
+            shop.is_enforced().context(way)?;
+        }
+        Ok(())
     })
 }
 

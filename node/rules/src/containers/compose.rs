@@ -14,7 +14,8 @@ pub const SERVICE: &str = "com.docker.compose.service";
 pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
 
 /// Returns the Compose project of a container or a network.
-pub(crate) fn project(labels: &Labels) -> Option<&str> {
+#[doc(hidden)]
+pub fn project(labels: &Labels) -> Option<&str> {
     labels.get(PROJECT).map(String::as_str)
 }
 
