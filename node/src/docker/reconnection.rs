@@ -23,6 +23,15 @@ pub(super) enum MoveError {
     Disk(#[from] io::Error),
 }
 
+/// The fate of a container whose new connection fails.
+#[derive(Clone, Copy)]
+pub(super) enum OnFailure {
+    /// The container stays without the network.
+    GiveUp,
+    /// The container stays in the file, for a later attempt.
+    Postpone,
+}
+
 /// A container between its old and its new connection. The engine forgets the settings, so a file keeps them.
 #[derive(Debug, Serialize, Deserialize)]
 struct Detached {
@@ -79,23 +88,13 @@ impl<'a> Reconnection<'a> {
     }
 
     /// Puts the containers on the network that has the name now. Returns the warnings.
-    pub(super) async fn attach(mut self) -> Result<Vec<Warning>, MoveError> {
-        for (id, container) in &self.detached {
-            let result = self.attach_one(id, container).await;
-            self.warnings.extend(result.unwrap_or_else(|error| Some(loss(self.network, &error.to_string()))));
-        }
-
-        self.file.remove()?;
-        Ok(self.warnings)
-    }
-
-    /// Works like [`Self::attach`]. A container whose connection fails stays in the file, for a later attempt.
-    pub(super) async fn attach_or_postpone(mut self) -> Result<Vec<Warning>, MoveError> {
+    pub(super) async fn attach(mut self, on_failure: OnFailure) -> Result<Vec<Warning>, MoveError> {
         let mut postponed = BTreeMap::new();
         for (id, container) in mem::take(&mut self.detached) {
-            match self.attach_one(&id, &container).await {
-                Ok(warning) => self.warnings.extend(warning),
-                Err(error) => {
+            match (self.attach_one(&id, &container).await, on_failure) {
+                (Ok(warning), _) => self.warnings.extend(warning),
+                (Err(error), OnFailure::GiveUp) => self.warnings.push(loss(self.network, &error.to_string())),
+                (Err(error), OnFailure::Postpone) => {
                     self.warnings.push(failure(self.network, &container.name, &error.to_string()));
                     postponed.insert(id, container);
                 }

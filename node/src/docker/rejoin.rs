@@ -15,7 +15,7 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::timeout;
 
 use super::engine::Engine;
-use super::reconnection::{MoveError, Reconnection, loss};
+use super::reconnection::{MoveError, OnFailure, Reconnection, loss};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -151,7 +151,7 @@ impl NetworkMove<'_> {
         let has_copy = || member.view().engine_networks.contains_key(&(self.new.network, member.node()));
         let _ = timeout(TIMEOUT, member.changes().wait_for(|_| has_copy())).await;
 
-        self.warnings.extend(reconnection.attach().await?.iter().map(Warning::text));
+        self.warnings.extend(reconnection.attach(OnFailure::GiveUp).await?.iter().map(Warning::text));
         self.new.daemon.engine.unannounced.notify_one();
         Ok(())
     }

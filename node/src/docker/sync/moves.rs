@@ -15,7 +15,7 @@ use tracing::info;
 
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
-use crate::docker::reconnection::{MoveError, Reconnection, interrupted_network, loss};
+use crate::docker::reconnection::{MoveError, OnFailure, Reconnection, interrupted_network, loss};
 use crate::member::warnings::Cause;
 
 /// Moves the containers that cannot keep their addresses. `lost`: the engine's endpoints that the node lacks.
@@ -110,7 +110,7 @@ async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, contain
 
     let moved: Result<Vec<Warning>, MoveError> = async {
         reconnection.detach(containers).await?;
-        reconnection.attach_or_postpone().await
+        reconnection.attach(OnFailure::Postpone).await
     }
     .await;
 
