@@ -225,7 +225,7 @@ impl Passes<'_> {
             problems.extend(self.settle().await?);
             unfinished.resume(sync, self.engine).await;
             let scan = self.scans.borrow().clone();
-            self.suspects.settle(sync, self.engine, &scan).await;
+            self.suspects.settle(sync, self.engine, &scan, &mut unfinished).await;
 
             let needs_retry = self.removals.complete(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
                 problems.push(format!("cannot complete the removal of a network: {error}"));

@@ -19,7 +19,13 @@ use crate::docker::reconnection::{MoveError, OnFailure, Reconnection, interrupte
 use crate::member::warnings::Cause;
 
 /// Moves the containers that cannot keep their addresses. `lost`: the engine's endpoints that the node lacks.
-pub(super) async fn run(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, lost: &BTreeMap<String, Unconnected>) {
+pub(super) async fn run(
+    sync: &EngineSync,
+    engine: &Engine,
+    seen: &SeenEngine,
+    lost: &BTreeMap<String, Unconnected>,
+    unfinished: &mut Unfinished,
+) {
     if lost.is_empty() {
         return;
     }
@@ -35,6 +41,7 @@ pub(super) async fn run(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, l
 
     for (network, containers) in due {
         move_to(sync, engine, network, &containers).await;
+        unfinished.has_no_file = false;
     }
 }
 
@@ -43,13 +50,21 @@ pub(super) async fn run(sync: &EngineSync, engine: &Engine, seen: &SeenEngine, l
 pub(super) struct Unfinished {
     /// The engine's copy of the network at the latest attempt.
     tried: BTreeMap<NetworkId, String>,
+    /// True if the data folder has had no such file since the latest move.
+    has_no_file: bool,
 }
 
 impl Unfinished {
     /// Tries each move once for each copy of its network.
     pub(super) async fn resume(&mut self, sync: &EngineSync, engine: &Engine) {
-        let entries = fs::read_dir(&sync.daemon.config.data_dir).into_iter().flatten().flatten();
-        let networks = BTreeSet::from_iter(entries.filter_map(|entry| network_of(entry.file_name().to_str()?)));
+        if self.has_no_file {
+            return;
+        }
+
+        let Ok(entries) = fs::read_dir(&sync.daemon.config.data_dir) else { return };
+        let networks =
+            BTreeSet::from_iter(entries.flatten().filter_map(|entry| network_of(entry.file_name().to_str()?)));
+        self.has_no_file = networks.is_empty();
         self.tried.retain(|network, _| networks.contains(network));
 
         for network in networks {

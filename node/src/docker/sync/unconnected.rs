@@ -53,7 +53,13 @@ impl Suspects {
     }
 
     /// Restores the endpoints whose loss a full scan has confirmed, and publishes the remaining containers.
-    pub(super) async fn settle(&mut self, sync: &EngineSync, engine: &Engine, scan: &Scan) {
+    pub(super) async fn settle(
+        &mut self,
+        sync: &EngineSync,
+        engine: &Engine,
+        scan: &Scan,
+        unfinished: &mut moves::Unfinished,
+    ) {
         let member = &sync.member;
         let seen = &scan.observed.seen;
 
@@ -62,7 +68,7 @@ impl Suspects {
         let mut found = if has_tables { unconnected(&member.view(), member.node(), seen) } else { [].into() };
         found.retain(|_, lost| !is_displaced(member, &lost.container_id));
         self.lost.retain(|endpoint, _| found.contains_key(endpoint));
-        moves::run(sync, engine, seen, &found).await;
+        moves::run(sync, engine, seen, &found, unfinished).await;
 
         let mut remaining = self.without_any_network(engine, scan).await;
         remaining.extend(self.sidecars.unconnected(engine, seen).await);
