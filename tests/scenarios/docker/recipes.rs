@@ -277,7 +277,10 @@ fn the_tutorial() -> Result<()> {
 /// The recipes share a cluster, because the engines and their images cost most of the time.
 #[test]
 fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
-    follow("recipes/compose.md", |reader| reader.follow(&read("recipes/rolling.md")?))
+    follow("recipes/compose.md", |reader| {
+        reader.follow(&read("recipes/override.md")?)?;
+        reader.follow(&read("recipes/rolling.md")?)
+    })
 }
 
 #[test]
