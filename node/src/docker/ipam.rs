@@ -57,10 +57,11 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         return known_pool(&member, id, family, cidr).await;
     }
 
-    if let Some(cidr) = cidr
-        && needs_no_claim(daemon, &member, cidr)
-    {
-        return Ok(cidr);
+    if let Some(cidr) = cidr {
+        free_subnet(daemon, &member, cidr).await;
+        if needs_no_claim(daemon, &member, cidr) {
+            return Ok(cidr);
+        }
     }
 
     // Restarted engines also request networks of earlier versions, with other options. Such networks are handled above.
@@ -91,6 +92,17 @@ pub(super) async fn request_pool(daemon: &Daemon, request: RequestPool) -> Resul
         }
         claimed => claimed,
     }
+}
+
+/// Takes a subnet from the networks that the user has just removed.
+async fn free_subnet(daemon: &Daemon, member: &Member, cidr: IpNet) {
+    let is_for_copy = member.table().network_rows().requested_copy_with(cidr).is_some();
+    if is_for_copy || is_size(cidr) || daemon.engine.quorum.is_lost() {
+        return;
+    }
+
+    let overlaps = |other: IpNet| other.contains(&cidr) || cidr.contains(&other);
+    removal::make_way(member, &daemon.slot, |network| network.subnets.iter().any(|own| overlaps(own.cidr))).await;
 }
 
 /// Returns a pool that the host chooses without the log; `None` if the user has chosen the subnet.

@@ -5,12 +5,11 @@ use std::time::Duration;
 
 use ipnet::IpNet;
 use pontoon_proto::value::keyword;
-use pontoon_rules::containers::table::Event;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, NewNetwork, PoolSource, is_handle};
 use pontoon_rules::engine::{
-    Creation, Removal, has_containers_of, is_idle, is_left_over, is_of_compose, is_of_older_compose, is_placeholder,
-    is_unused, original_prefixes, placeholder_of, survives_prune,
+    Creation, Removal, has_containers_of, is_idle, is_of_compose, is_of_older_compose, is_placeholder, is_unused,
+    original_prefixes, placeholder_of, survives_prune,
 };
 use pontoon_rules::features::preflight::check_encryption;
 use pontoon_store::model::command::{Command, CreateNetwork, EngineRef, WantedSubnet};
@@ -134,6 +133,10 @@ async fn create_for_user(
     // The user's own settings lack the subnets that the cluster or the host has chosen.
     let mut settings = wanted.clone();
     settings.subnets.retain(|subnet| has_source(subnet, PoolSource::Given));
+
+    if settings.vni.is_some() && !is_local {
+        removal::make_way(member, &daemon.slot, |network| Some(network.vni) == settings.vni).await;
+    }
 
     let original = original_of(member, &settings).await;
     if let Some(original) = &original {
@@ -338,7 +341,8 @@ fn wanted_subnet(data: &IpamData) -> Result<WantedSubnet, DaemonError> {
 /// A network that an engine created is removed from the cluster too. If the network is in use, or was created by
 /// `pontoon network create`, the network stays in the cluster, and the sync loop creates the network in the engine
 /// again. The answer waits for that copy, so that the user's next command finds the network. A network of Compose
-/// returns later if Compose may be about to create the network with other settings.
+/// returns later if Compose may be about to create the network with other settings. The sync loop completes a removal
+/// that only stopped containers, a late report or an outage prevent.
 pub(super) async fn delete_network(
     daemon: &Daemon,
     request: wire::NetworkRef,
@@ -402,12 +406,14 @@ async fn remove_copy(
     }
 
     if network.engine.is_some() {
+        // The wish comes first, because this call can run out of time. A prune respects stopped containers.
+        set_wish(member, &network, removal == Removal::Named).await;
+
         match daemon.engine.quorum.unless_lost(remove_from_cluster(daemon, member, &network, removal)).await {
             Ok(true) => return Ok(None),
             Ok(false) => {}
             Err(error) if error.is_unwritten() && member.table().exists() => {
-                keep(member, &network, removal, &error);
-                defer_down(member, &network, removal).await?;
+                keep_in_outage(member, &network, removal).await;
             }
             Err(error) => return Err(error),
         }
@@ -420,19 +426,21 @@ async fn remove_copy(
     }
 
     member.table().forget_copy(network.id).await?;
-    if is_of_compose(&network) {
-        if may_return_at_once(daemon, &network, removal) && is_removal_final(caller, &network, id, removal).await {
+    let stays_away = removal::is_unwanted(member, network.id)
+        && member.table().networks(|rows, context| rows.stays_away(context, &network));
+
+    if stays_away || is_of_compose(&network) {
+        let may_return = !stays_away && may_return_at_once(daemon, &network, removal);
+        if may_return && is_removal_final(caller, &network, id, removal).await {
             member.table().change_networks(|rows, _| rows.end_absence(id)).await;
             return Ok(Some((network.id, removal)));
         }
 
-        // Compose has waited for this answer, so its time for the creation begins now.
+        // The client has waited for this answer, so its time for a creation begins now.
         member.table().record_network(vacated).await;
         return Ok(None);
     }
 
-    let latest = format!("network {} was removed from Docker, and created there again", network.name);
-    member.count_repair("docker-network", latest);
     Ok(Some((network.id, removal)))
 }
 
@@ -471,7 +479,9 @@ async fn remove_from_cluster(
     let silent = silent_holders(member, &daemon.slot, network.id).await;
     if !silent.is_empty() && is_routine {
         info!(network = network.name, "a removed network stays, because a host that may use it does not answer");
-        defer_down(member, network, removal).await?;
+        if removal == Removal::Named {
+            end_wish_if_used(daemon, member, network, &silent).await;
+        }
         return Ok(false);
     }
 
@@ -493,65 +503,93 @@ async fn remove_from_cluster(
         let _ = timeout(REPORT_TIMEOUT, member.changes().wait_for(|_| is_reported())).await;
     }
 
-    match remove_network(member, network.id, silent).await {
-        Err(error) if error.is(Reason::NetworkInUse) => {
-            keep(member, network, removal, &error);
-
-            // On a busy host, the stopped containers may be those that Compose has just removed.
-            let has_no_other_use = is_left_over(&member.view(), member.node(), network.id);
-            if removal == Removal::Named && member.table().exists() && has_no_other_use {
-                member.table().record(network.id, Event::Unwanted(true)).await?;
-            }
-            Ok(false)
+    match remove_network(member, network.id, &silent).await? {
+        None => return Ok(true),
+        Some(Obstacle::Containers(message)) => {
+            keep_for_containers(member, network, removal, &message);
+            end_wish_if_used(daemon, member, network, &silent).await;
         }
-        Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),
-        _ => Ok(true),
+        Some(Obstacle::Other(error)) => {
+            keep(member, network, removal, Cause::Network(network.id), &error.message, &error.hint);
+            set_wish(member, network, false).await;
+        }
+    }
+    Ok(false)
+}
+
+/// Records whether the sync loop is to complete the removal of a network. A full disk must not prevent the removal.
+async fn set_wish(member: &Member, network: &Network, is_unwanted: bool) {
+    if !network.provisional
+        && let Err(error) = removal::set_unwanted(member, network.id, is_unwanted).await
+    {
+        warn!(network = network.name, %error, "cannot record the state of a removal");
     }
 }
 
-/// Lets the sync loop repeat the removal of a `docker compose down`, when all hosts answer again.
-async fn defer_down(member: &Member, network: &Network, removal: Removal) -> Result<(), DaemonError> {
-    if is_of_compose(network) && removal == Removal::Named && member.table().exists() {
-        member.table().record(network.id, Event::Unwanted(true)).await?;
+/// Gives a removal up for a running container, as Docker does for a bridge.
+async fn end_wish_if_used(daemon: &Daemon, member: &Member, network: &Network, silent: &BTreeSet<NodeId>) {
+    if removal::is_unwanted(member, network.id) && removal::is_in_use(member, &daemon.slot, network.id, silent).await {
+        set_wish(member, network, false).await;
     }
-    Ok(())
+}
+
+/// Handles a removal without a majority. The sync loop repeats the prune of an unused network afterwards.
+async fn keep_in_outage(member: &Member, network: &Network, removal: Removal) {
+    let is_unused = is_unused(&member.view(), network.id);
+    if !is_unused {
+        keep_for_containers(member, network, removal, "containers are on it");
+    } else if removal == Removal::Pruned {
+        let survives = survives_prune(&member.view(), member.node(), network, wall_clock());
+        set_wish(member, network, !survives).await;
+    }
+}
+
+fn keep_for_containers(member: &Member, network: &Network, removal: Removal, why: &str) {
+    let cause = Cause::containers_on(&member.view(), network.id);
+    let cure = "remove these containers, and then the network if it is still there";
+    keep(member, network, removal, cause, why, cure);
 }
 
 /// Tells why the cluster keeps a network that the engine has removed.
-fn keep(member: &Member, network: &Network, removal: Removal, error: &DaemonError) {
-    let DaemonError { message, hint, .. } = error;
-    info!(network = network.name, reason = %message, "a network that the engine has removed stays");
+fn keep(member: &Member, network: &Network, removal: Removal, cause: Cause, why: &str, cure: &str) {
+    info!(network = network.name, reason = why, "a network that the engine has removed stays");
 
     // Docker answers the next creation with "already exists", and never asks the driver.
     if removal == Removal::Named && !is_of_compose(network) {
-        // The warning outlasts an outage.
-        let (why, cure) = if error.is_unwritten() {
-            ("the cluster had no majority at its removal", "remove it again when pontoon status shows a leader")
-        } else {
-            (message.as_str(), hint.as_str())
-        };
-
-        let evidence = format!("Docker got the removed network {} back, with its old settings: {why}", network.name);
-        member.warnings.add_while(Cause::Network(network.id), Code::ChangeUndone.with(evidence, cure));
+        let evidence = format!("Docker gets the removed network {} back, with its old settings: {why}", network.name);
+        member.warnings.add_while(cause, Code::ChangeUndone.with(evidence, cure));
     }
+}
+
+/// The reason why the log keeps a network.
+enum Obstacle {
+    /// Running or stopped containers. The text names them.
+    Containers(String),
+    /// The result of a user's command, such as a rule.
+    Other(DaemonError),
 }
 
 /// Removes a network from the cluster. If only stopped containers use the network, waits a moment: the sync loops may
 /// still have to report their removal.
-async fn remove_network(member: &Member, network: NetworkId, silent: BTreeSet<NodeId>) -> Result<(), DaemonError> {
-    let remove = async || removal::remove_for_engine(member, network, &silent).await;
-
-    let in_use = match remove().await {
-        Err(error) if error.is(Reason::NetworkInUse) => error,
-        result => return result,
+async fn remove_network(
+    member: &Member,
+    network: NetworkId,
+    silent: &BTreeSet<NodeId>,
+) -> Result<Option<Obstacle>, DaemonError> {
+    let refusal = async || match removal::remove_for_engine(member, network, silent).await {
+        Err(error) if error.is(Reason::NetworkInUse) => Ok(Some(error)),
+        Err(error) if !error.is(Reason::NetworkNotFound) => Err(error),
+        _ => Ok(None),
     };
+    let Some(in_use) = refusal().await? else { return Ok(None) };
 
     let mut applied = member.changes();
-    if !is_idle(&member.view(), network) {
-        return Err(in_use);
-    }
-
+    let is_idle = is_idle(&member.view(), network);
     let unused = applied.wait_for(|_| is_unused(&member.replica(), network));
-    let has_become_unused = matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
-    if has_become_unused { remove().await } else { Err(in_use) }
+    let has_become_unused = is_idle && matches!(timeout(REMOVAL_TIMEOUT, unused).await, Ok(Ok(_)));
+
+    if !has_become_unused {
+        return Ok(Some(Obstacle::Containers(in_use.message)));
+    }
+    Ok(refusal().await?.map(Obstacle::Other))
 }

@@ -41,9 +41,9 @@ use crate::error::DaemonError;
 use crate::kernel;
 use crate::kernel::DirectKernel;
 use crate::member::Member;
+use crate::member::containers::removal;
 use orphans::Orphans;
 use unconnected::Suspects;
-use unwanted::Removals;
 
 /// Delay after a failure.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -149,7 +149,6 @@ async fn session(sync: &EngineSync, left: &mut Option<Unattended>) -> Result<Inf
         scans: watcher.scans(),
         orphans: Orphans::new(Backoff::new(RETRY_DELAY, SCAN_INTERVAL)),
         suspects: Suspects::default(),
-        removals: Removals::default(),
         failed_steps: Backoff::new(RETRY_DELAY, SCAN_INTERVAL),
         withheld_until: None,
         next_removal: None,
@@ -195,7 +194,6 @@ struct Passes<'a> {
     scans: watch::Receiver<Scan>,
     orphans: Orphans,
     suspects: Suspects,
-    removals: Removals,
     /// Backoff of the steps. A changed step is tried at once.
     failed_steps: Backoff<EngineStep>,
     /// Time at which the engine gets the next withheld network.
@@ -227,7 +225,7 @@ impl Passes<'_> {
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan, &mut unfinished).await;
 
-            let needs_retry = self.removals.complete(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
+            let needs_retry = unwanted::complete(sync, &scan.observed.seen).await.unwrap_or_else(|error| {
                 problems.push(format!("cannot complete the removal of a network: {error}"));
                 false
             });
@@ -312,8 +310,13 @@ impl Passes<'_> {
         let has_majority = member.store().live_leader().is_some() && !self.sync.facts.quorum.is_lost();
 
         let planned = member.table().networks(|rows, context| {
-            let is_known = member.store().is_known_in(context.view);
-            if is_known { rows.plan(context, &observed.seen, has_majority) } else { NetworkPlan::default() }
+            if !member.store().is_known_in(context.view) {
+                return NetworkPlan::default();
+            }
+
+            let mut planned = rows.plan(context, &observed.seen, has_majority);
+            rows.hold_back(context, &observed.seen, |network| removal::is_unwanted(member, network), &mut planned);
+            planned
         });
 
         self.withheld_until = planned.delay.map(|delay| Instant::now() + delay);

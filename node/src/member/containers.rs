@@ -18,7 +18,7 @@
 //! - `roles`: the roles of `pontoon.single`, which share the file of the table
 //! - `workloads`: writes the labels of the containers into their rows
 //! - `ipv6`: records the containers that have switched IPv6 off
-//! - `removal`: finishes the reports before a network's removal
+//! - `removal`: finishes the reports before a network's removal, and keeps the wish for a later one
 //! - `takeover`: addresses that move from a dead host
 //! - `announcer`: tells containers of new MACs
 //! - `throttle`: limits the notices of commits

@@ -21,6 +21,7 @@ mod pools;
 pub(crate) mod recipes;
 mod refused;
 mod rejoin;
+mod removals;
 pub(crate) mod restarts;
 mod single;
 mod site;

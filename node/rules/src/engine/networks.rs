@@ -15,6 +15,7 @@
 //! - `pools`: the meaning of a pool
 //! - `local`: pools and new networks without a majority
 //! - `returns`: used networks that the cluster lacks
+//! - `unwanted`: removed networks that the log still has
 //! - `plan`: the steps of the sync loop, with the facts of the rows
 
 mod local;
@@ -23,6 +24,7 @@ mod pools;
 mod request;
 mod returns;
 mod row;
+mod unwanted;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -7,7 +7,7 @@ use pontoon_proto::value::keyword;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkTable, NewNetwork, listed_subnets, repeated_creation};
-use pontoon_rules::engine::{Removal, is_of_older_compose};
+use pontoon_rules::engine::{Removal, is_of_compose, is_of_older_compose};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork};
 use pontoon_store::model::declaration::DraftNetwork;
@@ -51,6 +51,11 @@ pub(super) async fn create(sync: &EngineSync, engine: &Engine, network: &Network
 /// Reports the copy that the engine has created for this daemon.
 async fn report_copy(sync: &EngineSync, network: &Network, id: String) -> Result<(), SyncError> {
     let removal = sync.member.table().network_rows().removal_of(network.id);
+    if removal.is_some() && !is_of_compose(network) {
+        let latest = format!("network {} was removed from Docker, and created there again", network.name);
+        sync.member.count_repair("docker-network", latest);
+    }
+
     if removal == Some(Removal::Named) && is_of_older_compose(network) {
         let evidence = format!(
             "Docker got the removed network {} back with its old settings, because the cluster still uses it",

@@ -17,7 +17,7 @@ use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::sim::Flaw;
 use tracing::{info, warn};
 
-use super::{SyncError, propose, unwanted};
+use super::{SyncError, propose};
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::error::DaemonError;
@@ -34,6 +34,11 @@ pub(super) async fn join_namesake(
     // The leader can know the namesake before this node does.
     sync.member.refresh().await?;
     let Some(existing) = sync.member.view().network_named(&new.name).cloned() else { return Ok(()) };
+    if removal::make_way(&sync.member, &sync.slot, |network| network.id == existing.id).await {
+        // The next round gives the free name to the new network.
+        return Ok(());
+    }
+
     let assumed = || sync.member.view().networks.get(&provisional).map(NetworkRequest::assumed);
     let Some(request) = request_of(sync, new).or_else(assumed) else { return Ok(()) };
 
@@ -94,7 +99,7 @@ async fn amend(
     let labels = &sync.member.table().network_rows().wanted_labels(new);
     let creation = Creation { request: &request.into(), labels, written: &new.written };
     let (change, notices) = creation.change_and_notices(&sync.member.view(), existing)?;
-    unwanted::cancel(&sync.member, existing.id).await?;
+    removal::set_unwanted(&sync.member, existing.id, false).await?;
 
     if let Some(change) = change {
         // Two versions of Compose write different labels. Such a difference must not keep a host from taking over.

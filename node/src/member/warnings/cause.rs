@@ -11,6 +11,8 @@ use pontoon_store::model::state::State;
 pub(crate) enum Cause {
     /// The cluster has this network.
     Network(NetworkId),
+    /// One of these containers, by node and name, is on this network.
+    Containers(NetworkId, BTreeSet<(NodeId, String)>),
     /// Docker has the network with this id.
     EngineNetwork(String),
     /// One of these containers, by Docker's id, lacks the network with this name.
@@ -18,10 +20,16 @@ pub(crate) enum Cause {
 }
 
 impl Cause {
+    /// Returns the cause that lasts as long as one of a network's present containers.
+    pub(crate) fn containers_on(view: &State, network: NetworkId) -> Self {
+        Self::Containers(network, containers_on(view, network))
+    }
+
     /// Returns whether the cause lasts on node `me`. `engine`: the latest list of Docker, if there is one.
     pub(crate) fn lasts(&self, view: &State, me: NodeId, engine: Option<&SeenEngine>) -> bool {
         match self {
             Self::Network(id) => view.networks.contains_key(id),
+            Self::Containers(network, containers) => !containers.is_disjoint(&containers_on(view, *network)),
             Self::EngineNetwork(id) => engine.is_none_or(|seen| seen.networks.iter().any(|network| network.id == *id)),
             Self::Detached { network, containers } => engine.is_none_or(|seen| {
                 let mut affected = seen.containers.iter().filter(|container| containers.contains(&container.id));
@@ -29,6 +37,14 @@ impl Cause {
             }),
         }
     }
+}
+
+/// Returns the running and the stopped containers on a network. A container that has never run has no endpoint.
+fn containers_on(view: &State, network: NetworkId) -> BTreeSet<(NodeId, String)> {
+    let copies = view.engines_of_network(network);
+    let listed = copies.flat_map(|copy| copy.containers.iter().map(|container| (copy.node, container.name.clone())));
+
+    view.containers_of_network(network).map(|endpoint| (endpoint.node, endpoint.name.clone())).chain(listed).collect()
 }
 
 /// Returns whether a container is on a network. A running container also needs an endpoint that the node knows.

@@ -47,7 +47,7 @@ pub struct Stock {
     pub reports: u64,
     /// True if other nodes may have got the rows directly. Only the next report makes them drop these rows.
     pub is_shared: bool,
-    /// True if the network is to go with this node's stopped containers, or at the end of an outage.
+    /// True if the network is to go with its stopped containers, or at the end of an outage.
     #[serde(default)]
     pub is_unwanted: bool,
     /// First addresses of the handles in a copy that an earlier release has recorded. The rows of networks have them now.

@@ -2,6 +2,7 @@
 
 mod local;
 mod returns;
+mod unwanted;
 
 use ipnet::IpNet;
 use pontoon_model::object::WrittenSubnet;
