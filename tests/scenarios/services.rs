@@ -11,7 +11,7 @@ pub(crate) mod oracle;
 mod outages;
 mod projects;
 mod published;
-mod replacement;
+pub(crate) mod replacement;
 pub(crate) mod traffic;
 
 use std::net::IpAddr;

@@ -12,7 +12,7 @@
 //! - [`single`]: the one container among rivals that serves
 //! - [`volumes`]: Compose services with data on several hosts
 //! - [`candidates`]: the containers that a selector finds, and their states
-//! - [`former`]: the former addresses that lead to a container
+//! - [`former`]: the former addresses, and the containers to which they lead
 //! - [`declarations`]: commands and warnings that labels cause
 //! - [`ineffective`]: warnings about labels without effect
 

@@ -295,6 +295,11 @@ pub(super) fn connected_metric(subnet: IpNet) -> u32 {
     }
 }
 
+/// Returns whether a prefix has only one address.
+pub(super) fn is_single_address(subnet: IpNet) -> bool {
+    subnet.prefix_len() == subnet.max_prefix_len()
+}
+
 fn connected_route(index: u32, wanted: &SubnetRoute, protocol: RouteProtocol, scope: RouteScope) -> RouteMessage {
     let subnet = wanted.subnet;
     let mut message = route(index, family_of(subnet.addr()), protocol, scope, connected_metric(subnet));
@@ -307,8 +312,10 @@ fn connected_route(index: u32, wanted: &SubnetRoute, protocol: RouteProtocol, sc
 /// `ip route append SUBNET dev NAME proto kernel scope link src ADDRESS`. Equal to the kernel's own route, so the
 /// kernel removes the route with the address. Appends, because another interface may have a route to the same subnet.
 /// rtnetlink's own request cannot append (rust-netlink/rtnetlink#26).
+/// A route to a single address has our protocol number, by which a later pass finds and removes it.
 pub(super) fn add_connected(netlink: &mut Netlink, index: u32, route: &SubnetRoute) -> Result<(), Refusal> {
-    let message = connected_route(index, route, RouteProtocol::Kernel, RouteScope::Link);
+    let protocol = if is_single_address(route.subnet) { RouteProtocol::from(PROTOCOL) } else { RouteProtocol::Kernel };
+    let message = connected_route(index, route, protocol, RouteScope::Link);
     netlink.request(RouteNetlinkMessage::NewRoute(message), NLM_F_CREATE | NLM_F_APPEND)
 }
 

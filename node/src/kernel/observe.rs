@@ -423,7 +423,7 @@ impl<'a> Collector<'a> {
 
     /// Adds the desired routes to subnets on our interfaces. If a subnet has several routes, prefers the route that
     /// equals the desired route. Also adds the unwanted route of a host link, which an exposure or an earlier release
-    /// has left.
+    /// has left, and our unwanted routes to single addresses.
     fn add_subnet_routes(&mut self, place: &Place, ours: &Interfaces, routes: &[SeenRoute]) {
         for route in routes.iter().filter(|route| route.gateway.is_none()) {
             let Some(subnet) = route.destination else { continue };
@@ -439,6 +439,7 @@ impl<'a> Collector<'a> {
             let key = seen.key();
             let is_of_interest = match self.desired.objects.get(&key) {
                 Some(wanted) => self.observed.objects.get(&key) != Some(wanted),
+                None if route.ours && address::is_single_address(subnet) => true,
                 None => self.is_link_subnet(&interface.name, subnet),
             };
             if is_of_interest && route.metric == address::connected_metric(subnet) {

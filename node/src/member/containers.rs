@@ -3,7 +3,8 @@
 //!
 //! The log leases a *block* of unused addresses to each node. The node gives them to containers in its table, and
 //! reports the rows afterwards (docs/decisions/ownership.md). The endpoint of a stopped container is *stopped*, and
-//! keeps its addresses. The view also has the takeovers of roles that another host has missed.
+//! keeps its addresses. The view also has the takeovers of roles that another host has missed, and the
+//! addresses of the drafts that have given way.
 //!
 //! - `file`: the table on disk
 //! - `creation`: creates the table from the log

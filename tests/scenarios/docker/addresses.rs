@@ -1,5 +1,7 @@
 //! A container keeps its address, or the address goes on leading to the container.
 
+mod successors;
+
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpListener, TcpStream};
 use std::os::unix::net::UnixStream;
@@ -166,11 +168,11 @@ fn the_commands_name_the_former_address(cluster: &Cluster, server: &str, old: Ip
     shows(cluster, 0, &format!("why client {old}"), |answer| answer.to_string().contains(&explanation))
 }
 
-/// No address can follow a container to another host.
+/// No address leads to a replica in place of its peer.
 fn why_names_the_address_that_a_move_has_changed(cluster: &Cluster) -> Result<()> {
     let old = address_of(cluster, "db")?;
     cluster.engine(SERVERS).docker("rm -f db")?;
-    run_on(cluster, 0, "app", "db", "")?;
+    run_on(cluster, 0, "app", "db", "-l pontoon.replicas=true")?;
 
     let why = |is_warned: bool| {
         wait_for("the answer of why", SOON, || {

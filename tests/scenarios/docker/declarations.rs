@@ -18,8 +18,8 @@ use super::restarts::{TWO, address, two_containers};
 use super::sync::deploy;
 use super::{CREATE, SOON, appears, disappears, on_engines, reaches, run_on};
 use crate::services::engines::{resolves, serve, serve_on};
-use crate::services::traffic::{Connections, PORT};
-use crate::services::{PUBLISHED, addresses, items, mentions, shows, wait_kernels};
+use crate::services::traffic::{Connections, PORT, Server};
+use crate::services::{Member, PUBLISHED, addresses, items, mentions, shows, wait_kernels};
 use shop::{ENFORCE, Members, Shop, entry};
 
 const OLDEST: [EngineKind; 2] = [EngineKind::Debian; 2];
@@ -192,6 +192,7 @@ fn one_name_on_both_sides(cluster: &Cluster, strict: usize) -> Result<()> {
     winners.find("web2", "web2")?;
     losers.find("web1", "web1")?;
     is_shared_in_time(healed);
+    losers.app.to(&losers.web.addresses).leads_to(&["web2"]).context("the address on the draft")?;
 
     drop(losers);
     agree_on(cluster, &[NETWORK])?;
@@ -226,9 +227,18 @@ fn one_new_name_keeps_the_policy_of_the_log_before_release() -> Result<()> {
 #[test]
 fn the_warning_about_a_moved_container_ends_with_its_restart_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
-        one_name_on_both_sides(cluster, 1)?;
+        cluster.drop_between(&CUT)?;
+        Shop::up(cluster, 0, "shop", "")?;
+        let Members { web, app } = Shop::up(cluster, 1, "shop", ENFORCE)?.serve(cluster)?;
+
+        // Only a server that has bound its old address needs a restart.
+        let bind = |own: &Member| Server::at(&own.netns, "bound", (own.addresses[0], PORT + 1).into());
+        let bound = [bind(&web)?, bind(&app)?];
+        cluster.drop_between(&[])?;
+        have_moved(cluster, 1, &["app2", "web2"])?;
         shows(cluster, 1, "status", |status| mentions(&status["warnings"], &["docker restart web2"]))?;
 
+        drop((bound, web, app));
         cluster.engine(1).docker("restart -t 0 web2")?;
         let web = serve_on(cluster, 1, NETWORK, "web2")?;
         serve_on(cluster, 0, NETWORK, "app1")?.to(&web.addresses).leads_to(&["web2"])?;
@@ -399,7 +409,8 @@ fn a_draft_whose_subnet_was_given_away_moves_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.drop_between(&CUT)?;
         let shop = Shop::up(cluster, 1, "shop", ENFORCE)?;
-        let drafted = is_draft(cluster, &shop.serve(cluster)?)?;
+        let old = shop.serve(cluster)?;
+        let drafted = is_draft(cluster, &old)?;
         cluster.cli(0).run(&format!("network create other --subnet {}", drafted[0]))?;
 
         cluster.drop_between(&[])?;
@@ -407,6 +418,9 @@ fn a_draft_whose_subnet_was_given_away_moves_before_release() -> Result<()> {
         appears(cluster, 0, NETWORK)?;
         let new = subnets(cluster, 0, NETWORK)?;
         ensure!(new != drafted && subnets(cluster, 0, "other")? == drafted, "the project has {new:?}");
+
+        old.app.to(&old.web.addresses).leads_to(&["web2"]).context("the address on the draft")?;
+        drop(old);
 
         let members = shop.serve(cluster)?;
         are_in(&members, &new)?;

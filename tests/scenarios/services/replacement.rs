@@ -28,7 +28,7 @@ const SERVER: &str = "sleep 1.5; while [ -e /opt/hold ]; do sleep 0.1; done; \
     /opt/bin/nginx -e stderr -c /opt/nginx.conf & trap 'sleep 2; kill -QUIT $$!; wait' TERM; wait";
 
 /// Unpacks nginx from the images of the recipes. Loading these images into three engines would cost more than the test.
-fn unpack_nginx(cluster: &Cluster) -> Result<()> {
+pub(crate) fn unpack_nginx(cluster: &Cluster) -> Result<()> {
     let folder = cluster.file("nginx");
     fs::create_dir(&folder)?;
     fs::write(folder.join("nginx.conf"), NGINX)?;

@@ -35,7 +35,7 @@ pub(crate) use self::namesakes::{SHARED_NAME_CURE, shared_name_of};
 pub(crate) use self::reasons::overlaps;
 pub use self::reasons::{WaitReason, notices, sort_by_reason};
 pub use self::rival::{Rival, losers, waits};
-pub(crate) use self::rival::{add_role, has_label, waiting_for};
+pub(crate) use self::rival::{add_role, has_label, rival_among, waiting_for};
 pub use self::roles::Roles;
 pub use self::round::{RivalList, Round};
 pub use self::volumes::{add_volumes, mark_empty};

@@ -29,7 +29,7 @@
 //! - `runtime`: the start of a container of podman or CNI
 //! - `drafts`: networks, services and host links that the log lacks
 //! - `former`: addresses that go on leading to their container
-//! - `past`: addresses on removed networks
+//! - `past`: addresses on removed networks, and on drafts that have given way
 //! - `follow`: changes from the log
 //! - `ipv6`: containers that have switched IPv6 off
 //! - `report`: changes for the log

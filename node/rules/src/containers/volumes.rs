@@ -33,11 +33,14 @@ pub fn may_have_data(kind: &str, source: &str) -> bool {
 
 /// Adds [`DATA_LABEL`] to the labels of a container with data, if the container is a Compose service and no replica.
 pub fn add_mark(labels: &mut Labels) {
-    let is_replica = labels.get(REPLICAS_LABEL).is_some_and(|value| switch(value) == Ok(true));
-
-    if let Some(service) = compose::group(labels).filter(|_| !is_replica && !compose::is_one_off(labels)) {
+    if let Some(service) = compose::group(labels).filter(|_| !is_replica(labels) && !compose::is_one_off(labels)) {
         labels.insert(DATA_LABEL.to_owned(), service);
     }
+}
+
+/// Returns whether the labels mark a container as one of several replicas, each with data of its own.
+pub(super) fn is_replica(labels: &Labels) -> bool {
+    labels.get(REPLICAS_LABEL).is_some_and(|value| switch(value) == Ok(true))
 }
 
 /// Returns a warning for each Compose service that runs with data on several hosts of a network. `dead`: the hosts that

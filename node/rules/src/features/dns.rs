@@ -29,7 +29,7 @@ pub use crate::compat::{fence::Fences, local_names::LocalNames};
 use crate::containers::candidates::{Backend, Candidates, NO_LABELS};
 use crate::containers::details::{Details, EndpointDetails};
 use crate::containers::facts::ContainerFacts;
-use crate::containers::former;
+use crate::containers::former::{self, Successors};
 use crate::containers::labels::keys::SERVICE_LABEL;
 use crate::containers::seen::Links;
 use crate::containers::single;
@@ -488,10 +488,13 @@ impl<'a> Directory<'a> {
 
     /// Returns the running container to which a former address leads, and the container's network.
     pub fn successor(&self, address: IpAddr) -> Option<(&'a Endpoint, &'a Network)> {
-        let has_address = |network: &&&Network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address));
+        let has_address = |network: &&&Network| {
+            former::is_in_subnets(network, address) || former::outside_subnets(self.state, network).contains(&address)
+        };
         let network = *self.networks.iter().find(has_address)?;
 
-        Some((former::successor(self.state, network.id, address)?, network))
+        let dead = self.own.map(|own| own.dead.clone()).unwrap_or_default();
+        Some((Successors::of(self.state, network.id, &dead).get(address)?, network))
     }
 
     /// Returns the movable address that has an address.

@@ -15,6 +15,7 @@
 //! - `host`, `tunnels`: objects of the host, which every pass includes
 //! - `network`, `endpoint`, `services`: inputs and objects of the other scopes
 //! - `access`: additions to networks and endpoints for policies, multicast and movable addresses
+//! - `former`: additions to endpoints for the former addresses outside their subnets
 //! - `own_address`: additions to the clients of services for ports of `docker run -p`
 //! - `ipv6`: containers that have switched IPv6 off
 //! - `outer`: containers with one interface
@@ -23,6 +24,7 @@
 
 mod access;
 mod endpoint;
+mod former;
 mod host;
 mod ipv6;
 mod network;
@@ -197,6 +199,7 @@ impl Inputs {
         inputs.endpoints = endpoint::inputs(&site, egress, &mut host_part.notes);
         // This call extends the networks and the endpoints, and so comes after both.
         inputs.add_access(&site, service_facts);
+        inputs.add_former_routes(&site);
         inputs.services =
             ServiceInputs::of(&site, service_facts, ending, &mut host_part).with_runtime_ports(ports, facts);
 
@@ -259,7 +262,8 @@ impl Inputs {
         }
 
         for endpoint in selection.endpoints.iter().filter_map(|id| self.endpoints.get(id)) {
-            let part = endpoint.objects(&self.names);
+            let mut part = endpoint.objects(&self.names);
+            part.objects.extend(endpoint.former_routes.iter().cloned().map(Object::SubnetRoute));
             desired.notes.extend(part.notes.iter().map(Notice::to_string));
             desired.add(part);
 

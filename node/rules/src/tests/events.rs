@@ -156,6 +156,18 @@ fn a_container_that_replaces_one_on_a_dead_host_has_moved() {
 }
 
 #[test]
+fn a_successor_that_gets_the_old_addresses_needs_no_restart() {
+    let mut scene = Scene::new(false);
+    scene.test_other(Some(Outage::HostDown));
+
+    let started = add_successor(&mut scene);
+    endpoint_mut(&mut scene.state, 0).stored_owner = Some(pontoon_model::owner::Owner::Engine);
+    scene.state.reindex();
+    scene.after(&[started]);
+    assert!(scene.latest[1].text.contains("which still leads to the container"), "{:?}", scene.latest);
+}
+
+#[test]
 fn a_changed_service_moves_its_backends() {
     let mut scene = Scene::new(false);
     add_service(&mut scene.state, 1, &[NEAR.0, FAR.0]).drained.push(NEAR.to_string());

@@ -5,17 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use pontoon_rules::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
+use pontoon_rules::diagnosis::connections::SocketState;
 use pontoon_rules::diagnosis::events::of_reconnection;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::engine::Unconnected;
 use pontoon_rules::engine::networks::must_move;
 use pontoon_store::model::id::NetworkId;
-use pontoon_store::rt::fs;
+use pontoon_store::rt::{fs, spawn_blocking};
 use tracing::info;
 
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
 use crate::docker::reconnection::{MoveError, OnFailure, Reconnection, interrupted_network, loss};
+use crate::kernel::sockets_in;
 use crate::member::warnings::Cause;
 
 /// Moves the containers that cannot keep their addresses. `lost`: the engine's endpoints that the node lacks.
@@ -134,12 +136,30 @@ async fn move_to(sync: &EngineSync, engine: &Engine, network: NetworkId, contain
         match names.get(&warning.subject).filter(|_| warning.code == Code::ContainerMoved) {
             Some(container) => {
                 announce(sync, &name, container);
-                // The watcher ends this warning at the container's stop.
-                sync.member.warnings.add_for_an_hour(warning);
+                if is_unaffected(sync, engine, network, &warning.subject).await != Some(true) {
+                    // The watcher ends this warning at the container's stop.
+                    sync.member.warnings.add_for_an_hour(warning);
+                }
             }
             None => sync.member.warnings.add_while(cause.clone(), warning),
         }
     }
+}
+
+/// Returns whether the old addresses of a reconnected container lead to its servers. A server that has bound an old
+/// address misses that traffic. `None`: the evidence is missing.
+async fn is_unaffected(sync: &EngineSync, engine: &Engine, network: NetworkId, container: &str) -> Option<bool> {
+    let former = sync.member.view().endpoints_of_container(network, container).next()?.former_addresses.clone();
+    if former.is_empty() {
+        return Some(false);
+    }
+
+    let netns = engine.inspect(container).await.ok()??.network_settings.sandbox_key;
+    let kernel = sync.member.direct_kernel.clone();
+    let sockets = spawn_blocking(move || sockets_in(&kernel.open(&netns).ok()?)).await.ok()??;
+
+    let mut listeners = sockets.iter().filter(|socket| socket.state == SocketState::Listening);
+    Some(listeners.all(|listener| !former.contains(&listener.own.ip().to_canonical())))
 }
 
 /// Writes a reconnection into the log and into the events.

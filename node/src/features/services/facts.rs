@@ -38,32 +38,36 @@ pub(super) async fn run(
     let mut reach = member.peers.reach.subscribe();
     let mut starting = Starting::default();
     let mut was_needed = true;
+    let mut had_objects = false;
 
     loop {
         applied.borrow_and_update();
-        let has_objects;
-        let is_needed;
-        {
-            let state = member.view();
-            has_objects = has_objects_with_rules(&state);
-            is_needed = has_objects || !state.workloads.is_empty();
-        }
 
         // Names need these facts also without a service.
         let basic = ContainerFacts { doubts: member.paths().doubts(), ..ContainerFacts::default() };
 
+        let has_objects;
+        let is_needed;
+        {
+            let state = member.view();
+            // The addresses of a dead host lead to successors, until the host has confirmed its containers.
+            has_objects = has_objects_with_rules(&state) || !basic.doubts.unconfirmed.is_empty();
+            is_needed = has_objects || !state.workloads.is_empty();
+        }
+
         // One more round follows the end of the need: it releases the ports, and wakes the other loops.
         if is_needed || was_needed {
+            let dead = member.paths().dead_hosts();
+
             let wanted = ports::wanted(&member.view(), member.node());
             let held = hold(wanted);
             let taken = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();
 
-            let dead = member.paths().dead_hosts();
             let sandboxes = starting.sandboxes(member).await;
             let facts = ContainerFacts { node: Some(member.node()), dead, taken, sandboxes, ..basic.clone() };
 
             let has_changed = member.local_endpoints.container_facts.set(if is_needed { facts } else { basic });
-            if has_changed && has_objects {
+            if has_changed && (has_objects || had_objects) {
                 // The loop ends only with the member.
                 let _ = member.reconciler.begin_pass_over(Vec::new()).await;
             }
@@ -72,6 +76,7 @@ pub(super) async fn run(
             member.local_endpoints.container_facts.set(basic);
         }
         was_needed = is_needed;
+        had_objects = has_objects;
 
         sleep(PAUSE).await;
         tokio::select! {

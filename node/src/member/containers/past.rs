@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pontoon_rules::containers::table::{PastAddresses, Table};
 use tracing::warn;
 
@@ -25,6 +25,11 @@ impl PastFile {
     /// Returns the addresses of the containers with these names.
     pub(super) fn of<'a>(&self, names: impl IntoIterator<Item = &'a str>) -> PastAddresses {
         self.addresses.lock().of(names)
+    }
+
+    /// Returns all addresses. The caller must not wait for anything meanwhile.
+    pub(super) fn lock(&self) -> MutexGuard<'_, PastAddresses> {
+        self.addresses.lock()
     }
 
     /// Records the addresses of the networks that have left the table. Blocks.

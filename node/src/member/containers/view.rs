@@ -6,6 +6,7 @@ use std::ops::Deref;
 use std::sync::Arc;
 
 use pontoon_rules::containers::single::Roles;
+use pontoon_rules::containers::table::PastAddresses;
 use pontoon_rules::features::services::anticipate_ports;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -52,6 +53,13 @@ pub(super) struct ViewCache {
     anticipates: bool,
 }
 
+/// Everything that a view has besides the replica.
+struct Overlay<'a> {
+    reports: &'a [ReportContainers],
+    roles: &'a Roles,
+    past: &'a PastAddresses,
+}
+
 /// Inputs of a view. The cached view is current while the version stays the same.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Version {
@@ -90,7 +98,14 @@ impl Containers {
             if version.observes || before.is_some_and(|before| before.observes) {
                 cache.copy = None;
             }
-            cache.update(store, &replica, self.node, &reports, &roles);
+
+            let past = self.past.lock();
+            cache.update(
+                store,
+                &replica,
+                self.node,
+                &Overlay { reports: &reports, roles: &roles, past: &past },
+            );
         }
 
         match &cache.copy {
@@ -154,9 +169,11 @@ impl Tables {
 }
 
 impl ViewCache {
-    /// Brings the copy up to date with the replica, and lays the reports and this host's roles over the copy.
-    fn update(&mut self, store: &Store, replica: &State, me: NodeId, reports: &[ReportContainers], roles: &Roles) {
-        let has_overlay = !reports.is_empty() || !roles.overruled(replica, me).is_empty();
+    /// Brings the copy up to date with the replica, and lays this host's knowledge over the copy.
+    fn update(&mut self, store: &Store, replica: &State, me: NodeId, overlay: &Overlay<'_>) {
+        let Overlay { reports, roles, past } = *overlay;
+        let has_overlay =
+            !reports.is_empty() || !roles.overruled(replica, me).is_empty() || !past.of_drafts(replica, me).is_empty();
         self.differs = has_overlay || self.anticipates;
         if !self.differs {
             return;
@@ -177,6 +194,7 @@ impl ViewCache {
 
         self.overlaid = reports.iter().flat_map(|report| copy.lay_over(report)).collect();
         self.overlaid.extend(roles.overrule(&mut copy, me));
+        self.overlaid.extend(past.lay_over(&mut copy, me));
 
         // A port must stay open between the report of its container and the leader's command.
         if self.anticipates {

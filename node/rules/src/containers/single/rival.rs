@@ -229,6 +229,16 @@ pub(crate) fn waiting_for<'a>(state: &'a State, holder: &Endpoint) -> impl Itera
     })
 }
 
+/// Returns the first of some containers that is a rival of a container.
+pub(crate) fn rival_among<'a>(
+    state: &State,
+    endpoint: &Endpoint,
+    mut others: impl Iterator<Item = &'a Endpoint>,
+) -> Option<&'a Endpoint> {
+    let own = Rival::of(state, endpoint)?;
+    others.find(|other| Rival::of(state, other).is_some_and(|rival| rival.competes_with(&own)))
+}
+
 /// Adds the role to the labels that a host reports for a container on a network. Only [`super::Roles`] changes a
 /// `reported` role and its history.
 pub(crate) fn add_role(needed: &mut Labels, container: &RunningContainer, network: &str, reported: Option<&Workload>) {

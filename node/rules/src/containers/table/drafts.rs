@@ -189,7 +189,7 @@ impl Step<'_> {
             block.addresses.contains(address) && !stock.chosen.contains(address) && self.is_assignable(*address, family)
         };
 
-        let needs = self.holding.needs();
+        let needs = self.holding.needs(self.context, self.network.id);
         let usable = stock.free.iter().rev().filter(|free| is_usable(&free.address));
         usable.min_by_key(|free| (needs.get(&free.address), free.last.is_some())).map(|free| free.address)
     }

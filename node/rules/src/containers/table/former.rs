@@ -6,13 +6,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
+use pontoon_model::id::NetworkId;
 use pontoon_model::level::FORMER_ADDRESSES;
 use pontoon_model::object::Endpoint;
 use pontoon_model::owner::Owner;
 use pontoon_model::report::Row;
 
-use super::stock::{FreeAddress, Stock};
-use super::{Holding, Step};
+use super::stock::{FreeAddress, LastHolder, Stock};
+use super::{Context, Holding, Step};
 use crate::containers::compose::lasting_name;
 
 impl Step<'_> {
@@ -93,9 +94,17 @@ impl Step<'_> {
 
 impl Holding {
     /// Returns the need of each former address. The node first gives away the address with the lowest need.
-    pub(super) fn needs(&self) -> BTreeMap<IpAddr, usize> {
+    pub(super) fn needs(&self, context: Context<'_>, network: NetworkId) -> BTreeMap<IpAddr, usize> {
+        let has_moved = |last: &LastHolder| {
+            let name = lasting_name(&last.name).to_ascii_lowercase();
+            context.replica.endpoints_called(network, &name).any(|other| other.is_up() && other.node != context.me)
+        };
+        let of_other_hosts = self.stock.free.iter().filter(|free| free.last.as_ref().is_some_and(has_moved));
+
         let lists = self.rows().map(|row| row.endpoint.former_addresses.iter().copied());
-        lists.flat_map(|addresses| addresses.zip((0..=usize::MAX).rev())).collect()
+        let of_rows = lists.flat_map(|addresses| addresses.zip((0..=usize::MAX).rev()));
+
+        of_other_hosts.map(|free| (free.address, 0)).chain(of_rows).collect()
     }
 
     /// Returns whether a stopped or removed container with this name has left an address.

@@ -177,7 +177,7 @@ impl Step<'_> {
         let settled = stock.free.iter().filter(|free| free.is_settled(self.context.now)).map(|free| free.address);
         let usable = settled.filter(|address| self.is_assignable(*address, family) && !stock.chosen.contains(address));
 
-        let needs = self.holding.needs();
+        let needs = self.holding.needs(self.context, self.network.id);
         usable.min_by_key(|address| needs.get(address))
     }
 

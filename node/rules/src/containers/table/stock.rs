@@ -132,7 +132,7 @@ impl Holding {
             }
         }
 
-        let needs = self.needs();
+        let needs = self.needs(context, network.id);
         for subnet in &network.subnets {
             let newest_first = idle().rev().filter(|free| subnet.cidr.contains(&free.address));
             let old_enough = newest_first.filter(|free| Timer::Surplus.is_over(free.since, now));

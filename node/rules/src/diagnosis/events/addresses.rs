@@ -46,8 +46,8 @@ impl EndedRuns {
 
 impl Run {
     /// Returns the level and the predicate of an event if the addresses differ from those of the predecessor. `former`:
-    /// the addresses that lead to this run.
-    pub(super) fn change_from(&self, old: &Self, former: &[IpAddr]) -> Option<(Level, String)> {
+    /// the addresses that lead to this run's name; `None` while the container waits, and so has no clients.
+    pub(super) fn change_from(&self, old: &Self, former: Option<&[IpAddr]>) -> Option<(Level, String)> {
         let left: Vec<IpAddr> =
             old.addresses.iter().copied().filter(|address| !self.addresses.contains(address)).collect();
         if left.is_empty() {
@@ -55,6 +55,8 @@ impl Run {
         }
 
         let change = format!("has {} in place of {}", list(&self.addresses), list(&left));
+        let Some(former) = former else { return Some((Level::Ok, change)) };
+
         if left.iter().all(|address| former.contains(address)) {
             Some((Level::Ok, format!("{change}, which still leads to the container")))
         } else {

@@ -16,6 +16,7 @@ use super::hosts::KnownHosts;
 use super::{Situation, event};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose::lasting_name;
+use crate::containers::former::{Successors, absent_hosts};
 use crate::containers::single;
 
 /// Networks, containers and services, as of the previous situation.
@@ -208,8 +209,8 @@ impl KnownContainers {
 
                 let run = report.run(&after);
                 let predecessor = self.ended.take_predecessor(&run).or_else(|| self.on_dead_host(&after, report));
-                let former = backend.map_or(&[][..], |backend| &backend.endpoint.former_addresses);
-                if let Some((level, change)) = predecessor.and_then(|old| run.change_from(&old, former)) {
+                let change = |old: Run| run.change_from(&old, former_addresses(report.now, &after).as_deref());
+                if let Some((level, change)) = predecessor.and_then(change) {
                     report.container(&after, "move", level, &change);
                 }
             }
@@ -302,6 +303,17 @@ impl KnownContainers {
             report.backend(service, container, "out", level, &format!("{reason}{rest}"));
         }
     }
+}
+
+/// Returns the former addresses that lead to a container, or to a namesake. `None`: the container waits.
+fn former_addresses(now: &Situation<'_>, container: &KnownContainer) -> Option<Vec<IpAddr>> {
+    if container.waits {
+        return None;
+    }
+
+    let successors = Successors::of(now.state, container.network, &absent_hosts(now.facts));
+    let own = successors.all().filter(|(_, successor)| lasting_name(&successor.name) == lasting_name(&container.name));
+    Some(own.map(|(address, _)| address).collect())
 }
 
 /// Orders the changes, so that a container's stop comes before the start of its successor. Networks name both.

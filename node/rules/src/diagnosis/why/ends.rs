@@ -12,7 +12,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::question::Called;
-use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep, moved};
+use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ContainerFacts;
 use crate::containers::single;
@@ -166,7 +166,14 @@ impl<'a> ClusterFacts<'a> {
     /// Looks for a name on the networks of one client. `interfaces`: the client's endpoints.
     pub(super) fn find_for(&self, interfaces: &[&Endpoint], called: &Called) -> Found<'a> {
         let ids = interfaces.iter().map(|endpoint| endpoint.id).collect();
-        self.find(Directory::of_container(self.state, &ids, self.ended), called)
+        let mut found = self.find(Directory::of_container(self.state, &ids, self.ended), called);
+
+        // The client translates the address of a container that waits, or whose host is dead.
+        let translated = |own: &&Endpoint| self.successors(own.network).get(called.address?);
+        if let Some(successor) = interfaces.iter().find_map(translated).filter(|_| called.node.is_none()) {
+            found.running = vec![successor];
+        }
+        found
     }
 
     pub(super) fn is_dead(&self, node: NodeId) -> bool {
@@ -258,9 +265,9 @@ impl<'a> ClusterFacts<'a> {
 
         let client = self.end(client, family)?;
         let server = self.end(server, family)?;
-        let service = service.or_else(|| moved::translation(self.state, &server, question.to.address?));
+        let service = service.or_else(|| self.translation(&server, question.to.address?));
         let calls_name = service.is_none() && question.to.address.is_none();
-        let lost_address = calls_name.then(|| moved::lost_address(self.state, &client, &server)).flatten();
+        let lost_address = calls_name.then(|| self.lost_address(&client, &server, &question.to.name)).flatten();
 
         let nodes = [client.endpoint.node, server.endpoint.node];
         let called = match question.to.address {

@@ -1,60 +1,99 @@
 //! The steps for a server whose address has changed.
 
+use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Family, Lease, LeaseState};
-use pontoon_model::state::State;
-use pontoon_model::time::Timestamp;
 use pontoon_proto::v1::StepKind;
 
 use super::hosts::docker;
-use super::{CalledService, End, WalkStep};
+use super::{CalledService, ClusterFacts, End, WalkStep};
 use crate::containers::compose::{lasting_name, without_number};
-use crate::containers::former;
+use crate::containers::former::{self, Successors};
 
-/// Returns the translation of a called address, if it is a former address of the server.
-pub(super) fn translation(state: &State, server: &End, called: IpAddr) -> Option<CalledService> {
-    former::successor(state, server.endpoint.network, called)?;
-
-    let evidence = format!("{called} is a former address of {server}, and leads to {}", server.address);
-    Some(CalledService { address: called, step: WalkStep::ok(StepKind::Service, evidence) })
-}
-
-/// Returns a warning if the server's name has had an address during the client's run that leads there no more.
-pub(super) fn lost_address(state: &State, client: &End, server: &End) -> Option<WalkStep> {
-    let network = server.endpoint.network;
-    let start = |end: &End| Some(state.leases.get(&(network, end.address))?.since);
-    let client_start = start(client)?;
-    if start(server)? <= client_start {
-        return None;
+impl<'a> ClusterFacts<'a> {
+    /// Returns the containers behind the former addresses of a network.
+    pub(super) fn successors(&self, network: NetworkId) -> Successors<'a> {
+        Successors::of(self.state, network, &self.absent_hosts())
     }
 
-    // This node's own names can be older than the former addresses.
-    let current = state.endpoints.get(&server.endpoint.id)?;
-    let is_lost = |lease: &&Lease| {
-        Family::of(lease.address) == Family::of(server.address)
-            && left_at(lease, current).is_some_and(|end| end > client_start)
-            && former::leading_to(state, current).all(|former| former != lease.address)
-    };
-    let lost = state.leases_of_network(network).find(is_lost)?.address;
+    fn absent_hosts(&self) -> BTreeSet<NodeId> {
+        &former::absent_hosts(self.services) | self.names.dead
+    }
 
-    let evidence = format!(
-        "{} has changed its address from {lost} to {} since the start of {client}",
-        server.endpoint.name, server.address
-    );
-    let cure = "restart a client that resolves the name only once, such as nginx; or give the server a service, whose \
-                address stays";
-    let step = WalkStep::failure(StepKind::Name, evidence, cure);
-    Some(docker(step, "restart", &client.endpoint, &client.node).tolerated(true))
+    /// Returns the translation of a called address, if it is a former address of the server.
+    pub(super) fn translation(&self, server: &End, called: IpAddr) -> Option<CalledService> {
+        self.successors(server.endpoint.network).get(called).filter(|successor| successor.id == server.endpoint.id)?;
+
+        let evidence = format!("{called} is a former address of {server}, and leads to {}", server.address);
+        Some(CalledService { address: called, step: WalkStep::ok(StepKind::Service, evidence) })
+    }
+
+    /// Returns a warning if the called name has had an address during the client's run that leads there no more.
+    pub(super) fn lost_address(&self, client: &End, server: &End, name: &str) -> Option<WalkStep> {
+        let network = server.endpoint.network;
+        let client_lease = self.state.leases.get(&(network, client.address))?;
+        let server_lease = self.state.leases.get(&(network, server.address))?;
+        // The clock of the log stands still without a majority, but a start that the log lacks has the latest epoch.
+        if server_lease.since <= client_lease.since && server_lease.epoch <= client_lease.epoch {
+            return None;
+        }
+
+        let called = CalledName { name, server: &server.endpoint };
+        let absent = self.absent_hosts();
+        let was_left = |lease: &Lease| match lease.endpoint.and_then(|id| self.state.endpoints.get(&id)) {
+            Some(holder) if called.is_of(holder) && holder.is_up() => !former::serves(self.state, holder, &absent),
+            Some(holder) if called.is_of(holder) => lease.since > client_lease.since,
+            _ if lease.endpoint.is_some() && called.was_of(&lease.name) => {
+                lease.state == LeaseState::Kept && lease.since > client_lease.since
+            }
+            _ => lease.previous.iter().any(|holder| called.was_of(&holder.name) && holder.to > client_lease.since),
+        };
+
+        let successors = self.successors(network);
+        let is_lost = |lease: &&Lease| {
+            Family::of(lease.address) == Family::of(server.address)
+                && lease.address != server.address
+                && was_left(lease)
+                && successors.get(lease.address).is_none_or(|successor| !called.is_of(successor))
+        };
+        let lost = self.state.leases_of_network(network).find(is_lost)?.address;
+
+        let evidence = format!(
+            "{} has changed its address from {lost} to {} since the start of {client}",
+            server.endpoint.name, server.address
+        );
+        let cure = "restart a client that resolves the name only once, such as nginx; or give the server a service, \
+                    whose address stays";
+        let step = WalkStep::failure(StepKind::Name, evidence, cure);
+        Some(docker(step, "restart", &client.endpoint, &client.node).tolerated(true))
+    }
 }
 
-/// Returns the time at which a container with the server's name has left an address; `None` if one still runs there.
-/// The number in a name of Compose does not count: each rolling update raises it, and `down` resets it.
-fn left_at(lease: &Lease, server: &Endpoint) -> Option<Timestamp> {
-    let is_namesake = |name: &str| without_number(lasting_name(name)) == without_number(lasting_name(&server.name));
+/// The name that a client calls, and one container that has the name now.
+struct CalledName<'a> {
+    name: &'a str,
+    server: &'a Endpoint,
+}
 
-    if lease.endpoint.is_some() && is_namesake(&lease.name) {
-        return (lease.state == LeaseState::Kept).then_some(lease.since);
+impl CalledName<'_> {
+    fn is_of(&self, endpoint: &Endpoint) -> bool {
+        self.is_namesake(&endpoint.name) || endpoint.called().any(|own| own == self.name)
     }
-    lease.previous.iter().find(|holder| is_namesake(&holder.name)).map(|holder| holder.to)
+
+    /// Returns whether a removed container has had the name. A lease keeps no aliases, but a name of Compose has the
+    /// service between the project and the number.
+    fn was_of(&self, container: &str) -> bool {
+        let container = lasting_name(container);
+        let service = without_number(container);
+        let has_service = service.strip_suffix(self.name).is_some_and(|project| project.ends_with(['-', '_']));
+
+        self.is_namesake(container) || (service != container && has_service)
+    }
+
+    /// The number in a name of Compose does not count: each rolling update raises it, and `down` resets it.
+    fn is_namesake(&self, container: &str) -> bool {
+        without_number(lasting_name(container)) == without_number(lasting_name(&self.server.name))
+    }
 }

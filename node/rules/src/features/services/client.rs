@@ -36,7 +36,7 @@ pub(crate) struct Client(pub(crate) Vec<Interface>);
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum PoolKey {
     Service(ServiceId),
-    /// A former address, whose only backend is its container.
+    /// A former address, whose only backend is its container, or the successor of that container.
     Former(IpAddr),
 }
 
@@ -79,7 +79,8 @@ impl Client {
             own_address::add_rules(&mut table, &dialect, &own, whole);
 
             for AddressedInterface { interface, address } in interfaces {
-                for pool in pools_of(pools, interface.network) {
+                // A container that waits for its rival still reaches itself, as its health check may need to.
+                for pool in pools_of(pools, interface.network).filter(|pool| !pool.addresses.contains(&address)) {
                     let Some(service) = dialect.only(&pool.addresses).next().map(Value::Address) else { continue };
                     pool.add(&mut table, &dialect, dialect.services, &service, Some(address));
                     table.extend(&service_addresses(&dialect), [[service]]);

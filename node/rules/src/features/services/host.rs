@@ -36,6 +36,7 @@ use pontoon_proto::HOST_DNS_PORT;
 use super::client::{Pools, pools_of};
 use super::table::{BUCKETS, Dialect, Pool, PoolMaps};
 use crate::containers::engine_ports::EnginePorts;
+use crate::containers::former::is_in_subnets;
 use crate::dataplane::backstop::{IS_PARKED, LAST_HOOK, PASS_TO_LINK, RESTORE_CHECKSUM, UNPARK};
 use crate::dataplane::firewall::AWAITS_ENGINE;
 use crate::dataplane::gateway::overlaps;
@@ -160,10 +161,14 @@ impl Host<'_> {
         let mut table = self.empty_table(&dialect);
 
         // Only an exposed host reaches the addresses of services.
-        let exposed = self.links.iter().filter(|link| link.exposure.is_some());
-        for pool in exposed.flat_map(|link| pools_of(self.pools, link.network.id)) {
-            let Some(address) = dialect.only(&pool.addresses).next() else { continue };
-            pool.add(&mut table, &dialect, dialect.services, &Value::Address(address), None);
+        for Link { network, .. } in self.links.iter().filter(|link| link.exposure.is_some()) {
+            for pool in pools_of(self.pools, network.id) {
+                // The host has never had a route to the addresses of a draft.
+                let Some(address) = dialect.only(&pool.addresses).find(|own| is_in_subnets(network, *own)) else {
+                    continue;
+                };
+                pool.add(&mut table, &dialect, dialect.services, &Value::Address(address), None);
+            }
         }
 
         if forwards {

@@ -39,6 +39,8 @@ pub(super) struct EndpointInputs {
     has_shortcut: bool,
     /// `None`: the network has neither a policy nor multicast.
     pub(super) access: Option<Box<Access>>,
+    /// Routes to the former addresses outside the subnets.
+    pub(super) former_routes: Vec<SubnetRoute>,
 }
 
 /// Destination of this node's frames to an endpoint.
@@ -160,6 +162,7 @@ impl Collector {
             location,
             has_shortcut: wants_shortcut && self.wanted_shortcuts <= MAX_SHORTCUTS,
             access: None,
+            former_routes: Vec::new(),
         });
     }
 }

@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use pontoon_model::host_link::HostLink;
-use pontoon_model::id::{EndpointId, NetworkId};
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::object::{Family, Network, Sandbox};
 use pontoon_model::port::{Port, Protocol};
 use pontoon_model::service::VirtualService;
@@ -16,7 +16,7 @@ use super::{MIN_MTU_V6, Part, Site};
 use crate::cluster::notice::Notice;
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ContainerFacts;
-use crate::containers::former;
+use crate::containers::former::{Successors, absent_hosts};
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
@@ -72,10 +72,11 @@ impl ServiceInputs {
         let mut largest_service = 0;
         // The key identifies the namespace, because two paths can lead to one namespace.
         let mut clients = BTreeMap::<&str, (Sandbox, Client)>::new();
+        let absent = absent_hosts(facts);
 
         for network in &site.local_networks {
             let is_routed = state.links_of(network.id).any(has_routed_clients);
-            inputs.pools.extend(former_pools(state, network.id));
+            inputs.pools.extend(former_pools(state, network.id, &absent));
             let has_former = pools_of(&inputs.pools, network.id).next().is_some();
             if !is_routed && !has_former && state.services_of(network.id).next().is_none() {
                 continue;
@@ -333,13 +334,13 @@ fn pool(service: &VirtualService, backends: &[Backend<'_>]) -> Pool {
 }
 
 /// Returns a pool for each former address on a network.
-fn former_pools(state: &State, network: NetworkId) -> impl Iterator<Item = ((NetworkId, PoolKey), Pool)> {
-    state.endpoints_of_network(network).flat_map(move |endpoint| {
-        former::leading_to(state, endpoint).map(move |address| {
-            let pool = Pool { addresses: vec![address], sticky: false, backends: endpoint.addresses.clone() };
-            ((network, PoolKey::Former(address)), pool)
-        })
-    })
+fn former_pools(state: &State, network: NetworkId, absent: &BTreeSet<NodeId>) -> Pools {
+    let mut pools = Pools::new();
+    for (address, successor) in Successors::of(state, network, absent).all() {
+        let pool = Pool { addresses: vec![address], sticky: false, backends: successor.addresses.clone() };
+        pools.insert((network, PoolKey::Former(address)), pool);
+    }
+    pools
 }
 
 /// Adds the routes of the links with published ports. An exposed link gets its routes too, so that the end of the

@@ -231,6 +231,26 @@ fn a_former_address_still_leads_to_the_server() {
 }
 
 #[test]
+fn the_address_of_a_dead_host_is_a_warning_unless_it_leads_to_the_server() {
+    for (name, expected) in [("db", "web reaches db:5432"), ("other-db-1", "has changed its address from 10.0.1.9")] {
+        let mut connection = with_lease(lease(9, name, EndpointId(7), 5), 30);
+        connection.add(7, name).aliases.push("db".into());
+        connection.db().stored_owner = Some(pontoon_model::owner::Owner::Engine);
+        connection.state.reindex();
+        connection.dead.insert(NodeId(3));
+
+        let summary = connection.answer().summary;
+        assert!(summary.contains(expected) && summary.contains("but") == (name != "db"), "{summary}");
+    }
+}
+
+#[test]
+fn the_address_of_a_renamed_project_is_a_warning() {
+    let summary = with_lease(left_by("shop-db-1", 11), 30).answer().summary;
+    assert!(summary.contains("has changed its address from 10.0.1.9"), "{summary}");
+}
+
+#[test]
 fn the_history_names_the_last_holder_of_an_unused_address() {
     let connection = Connection { to: "10.0.1.9", ..Connection::working() };
     let mut step = connection.find_pairs().unwrap_err();

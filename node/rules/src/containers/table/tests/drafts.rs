@@ -206,3 +206,30 @@ fn a_drafted_link_takes_no_address_that_a_user_has_chosen() {
 
     assert_eq!(site.link(999, "8080/tcp").unwrap_err().reason, Reason::NetworkFull);
 }
+
+#[test]
+fn the_addresses_of_a_merged_draft_are_former_addresses_while_one_of_its_containers_runs() {
+    let mut site = Site::with_draft();
+    let old = site.serve(1);
+    let service = site.service(1);
+    let before = site.tables[1].clone();
+
+    site.network = site.world.network(named("shop"));
+    let copy = EngineNetwork { network: site.network.id, node: old.node, id: "new".into(), containers: Vec::new() };
+    site.step(1, Event::Copied(copy, BTreeSet::new()));
+    site.report(1);
+    let mut past = PastAddresses::default();
+    past.add_removed(&before, &site.tables[1]);
+
+    let new = site.serve(1);
+    site.report(1);
+    site.lead();
+    let mut view = site.world.state.clone();
+    past.lay_over(&mut view, old.node);
+    assert_eq!(view.endpoints[&new.id].former_addresses, old.addresses);
+    assert_eq!(view.service_named(new.network, "web").unwrap().former_addresses, service.addresses);
+
+    site.stop(1, &new);
+    site.report(1);
+    assert_eq!(past.of_drafts(&site.world.state, old.node), []);
+}

@@ -1,7 +1,7 @@
 //! Former addresses, and the addresses of removed networks.
 
 use super::*;
-use crate::containers::former::successor;
+use crate::containers::former::{Successors, successor};
 
 impl Site {
     /// Stops a container, and starts it while the engine does not tell its name.
@@ -189,4 +189,81 @@ fn a_past_address_is_kept_once_and_only_a_new_container_gets_it() {
     site.tables[0].restore(context, site.network.id, &past.of(["web", "app"]));
     assert!(!site.holding().has_address_for("web"));
     assert_eq!(site.offer(named_request("app")), app.addresses[0]);
+}
+
+impl Site {
+    /// Starts a container with labels, and reports it.
+    fn run_reported(&mut self, host: usize, name: &str, labels: &[(&str, &str)]) -> Endpoint {
+        let id = self.run(host, name).id;
+        let endpoint = self.tables[host].holdings[&self.network.id].row(id).unwrap().endpoint.clone();
+
+        let labels = labels.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned()));
+        self.step(host, Event::Labelled(Workload::of(&endpoint, labels.collect(), false)));
+        self.report(host);
+        endpoint
+    }
+
+    /// Returns the container to which the address of an earlier run leads while some hosts are dead.
+    fn successor_of(&self, old: &Endpoint, dead: &[usize]) -> Option<EndpointId> {
+        let absent = dead.iter().map(|host| self.nodes[*host]).collect();
+        Some(Successors::of(&self.world.state, self.network.id, &absent).get(old.addresses[0])?.id)
+    }
+}
+
+#[test]
+fn the_addresses_of_a_dead_host_lead_to_a_namesake_until_the_host_is_back() {
+    let mut site = pair();
+    let first = site.run(0, "api");
+    let second = site.restart_unnamed(&first, "api");
+    let other = site.run_reported(0, "other", &[]);
+    let new = site.run_reported(1, "api", &[]);
+
+    assert_eq!([&first, &second, &other].map(|old| site.successor_of(old, &[0])), [Some(new.id), Some(new.id), None]);
+    assert_eq!([&first, &second].map(|old| site.successor_of(old, &[])), [Some(second.id), None]);
+    assert_eq!(site.successor_of(&second, &[0, 1]), None);
+}
+
+#[test]
+fn an_address_follows_a_move_and_its_host_gives_it_away_last() {
+    let mut site = Site::new(2, "10.0.0.0/28");
+    let [old, job] = ["api", "job"].map(|name| site.run_reported(0, name, &[]));
+    let new = site.run_reported(1, "api", &[]);
+
+    site.stop(0, &old);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), Some(new.id));
+
+    site.remove(0, &old);
+    site.remove(0, &job);
+    site.report(0);
+    assert_eq!([&old, &job].map(|old| site.successor_of(old, &[])), [Some(new.id), None]);
+
+    site.wait(5);
+    assert_eq!(site.fill(0).last().unwrap().addresses, old.addresses);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), None);
+}
+
+#[test]
+fn a_container_that_its_peers_may_know_by_its_address_is_no_successor() {
+    let mut site = pair();
+    let old = ["replica", "fixed"].map(|name| site.run_reported(1, name, &[]));
+    site.run_reported(0, "replica", &[("pontoon.replicas", "true")]);
+    let fixed = site.run_reported(0, "fixed", &[]);
+    assert_eq!(old.each_ref().map(|old| site.successor_of(old, &[1])), [None, Some(fixed.id)]);
+
+    site.set_containers(vec![EngineContainer { fixed: true, ..listed("fixed") }]);
+    site.report(0);
+    assert_eq!(site.successor_of(&old[1], &[1]), None);
+}
+
+#[test]
+fn an_address_leads_to_a_serving_rival_under_any_name_and_never_to_a_waiting_one() {
+    let mut site = pair();
+    let role = |role| [("pontoon.single", "true"), ("role.pontoon", role)];
+    let waiting = site.run_reported(0, "blue", &role("waiting 1 shop/db"));
+    let serving = site.run_reported(1, "green", &role("serving 2 shop/db"));
+
+    assert_eq!(site.successor_of(&waiting, &[]), Some(serving.id));
+    assert_eq!(site.successor_of(&serving, &[1]), None);
 }
