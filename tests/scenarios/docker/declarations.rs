@@ -285,6 +285,28 @@ fn a_renamed_project_on_20_10_before_release() -> Result<()> {
 }
 
 #[test]
+fn a_renamed_project_takes_the_port_of_a_dead_host_and_keeps_it() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let first = Shop::up(cluster, 0, "first", "")?;
+        let members = first.serve(cluster)?;
+        entry(cluster, 1).leads_to(&["web1"])?;
+        drop(members);
+
+        cluster.cut_power(0)?;
+        let _members = Shop::up(cluster, 1, "shop", "")?.serve(cluster)?;
+        entry(cluster, 1).leads_to(&["web2"])?;
+        let open = Connections::open(&entry(cluster, 1))?;
+
+        cluster.boot(0)?;
+        let _returned = first.serve(cluster)?;
+        appears(cluster, 0, NETWORK)?;
+        (0..2).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))?;
+        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["web1", "has no effect"]))?;
+        open.go_on()
+    })
+}
+
+#[test]
 fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         let _holders = Shop::up(cluster, 0, "first", "")?.serve(cluster)?;

@@ -30,7 +30,7 @@ pub use self::flows::{Flow, Translations};
 pub use self::header_writes::{has_header_writes, without_header_writes};
 pub use self::host::{check_routes, is_port_of_runtime, wanted_ports};
 pub use self::inbound::{OVERFLOW_COUNTER, has_zones};
-pub use self::labels::{anticipate_ports, declarations, declarer};
+pub use self::labels::{anticipate_ports, anticipate_ports_with_dead, declarations, declarations_with_dead, declarer};
 pub use self::overflows::{Overflows, TableUse};
 pub(crate) use self::projects::{behind_port, port_refusal};
 pub use self::table::CALLED;

@@ -58,6 +58,7 @@ pub(super) async fn run(
         // One more round follows the end of the need: it releases the ports, and wakes the other loops.
         if is_needed || was_needed {
             let dead = member.paths().dead_hosts();
+            member.containers.note_dead(&dead);
 
             let wanted = ports::wanted(&member.view(), member.node());
             let held = hold(wanted);

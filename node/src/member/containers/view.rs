@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use pontoon_rules::containers::single::Roles;
 use pontoon_rules::containers::table::PastAddresses;
-use pontoon_rules::features::services::anticipate_ports;
+use pontoon_rules::features::services::anticipate_ports_with_dead;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::report::{ReportContainers, Row};
@@ -58,6 +58,8 @@ struct Overlay<'a> {
     reports: &'a [ReportContainers],
     roles: &'a Roles,
     past: &'a PastAddresses,
+    /// Nodes whose host does not answer.
+    dead: &'a BTreeSet<NodeId>,
 }
 
 /// Inputs of a view. The cached view is current while the version stays the same.
@@ -92,6 +94,7 @@ impl Containers {
             let mut holdings = tables.local.iter().flat_map(|table| table.holdings.values());
             cache.anticipates |= holdings.any(|holding| holding.declares(&replica));
             let roles = tables.roles.clone();
+            let dead = tables.dead.clone();
             drop(tables);
 
             // The change log of an observer does not explain all its changes.
@@ -104,7 +107,7 @@ impl Containers {
                 store,
                 &replica,
                 self.node,
-                &Overlay { reports: &reports, roles: &roles, past: &past },
+                &Overlay { reports: &reports, roles: &roles, past: &past, dead: &dead },
             );
         }
 
@@ -171,7 +174,7 @@ impl Tables {
 impl ViewCache {
     /// Brings the copy up to date with the replica, and lays this host's knowledge over the copy.
     fn update(&mut self, store: &Store, replica: &State, me: NodeId, overlay: &Overlay<'_>) {
-        let Overlay { reports, roles, past } = *overlay;
+        let Overlay { reports, roles, past, dead } = *overlay;
         let has_overlay =
             !reports.is_empty() || !roles.overruled(replica, me).is_empty() || !past.of_drafts(replica, me).is_empty();
         self.differs = has_overlay || self.anticipates;
@@ -198,7 +201,7 @@ impl ViewCache {
 
         // A port must stay open between the report of its container and the leader's command.
         if self.anticipates {
-            let changed = anticipate_ports(&mut copy, me);
+            let changed = anticipate_ports_with_dead(&mut copy, me, dead);
             self.anticipates = !changed.is_empty();
             self.differs = self.anticipates || has_overlay;
             self.overlaid.extend(changed);

@@ -32,11 +32,17 @@ pub fn declarer(state: &State, service: &VirtualService) -> Option<String> {
 
 /// Compares the labels of all containers, running or stopped, with the services.
 pub fn declarations(state: &State) -> Declarations {
-    compare(state).into_declarations()
+    declarations_with_dead(state, &BTreeSet::new())
+}
+
+/// Returns the [`declarations`] while the hosts of the `dead` nodes do not answer.
+#[doc(hidden)]
+pub fn declarations_with_dead(state: &State, dead: &BTreeSet<NodeId>) -> Declarations {
+    compare(state, dead).into_declarations()
 }
 
 /// Returns the [`declarations`] with the evidence and the cure of each warning.
-pub(super) fn compare(state: &State) -> Comparison {
+pub(super) fn compare(state: &State, dead: &BTreeSet<NodeId>) -> Comparison {
     let services: BTreeMap<_, _> =
         state.services.values().map(|service| ((service.network, service.name.as_str()), service)).collect();
     let mut found = Comparison::default();
@@ -79,17 +85,23 @@ pub(super) fn compare(state: &State) -> Comparison {
         }
     }
 
-    found.add_ports(state, wishes);
+    found.add_ports(state, wishes, dead);
     found
 }
 
 /// Publishes the ports of node `me`'s labels in its view, as the leader will. Returns the keys of the changed objects.
 pub fn anticipate_ports(view: &mut State, me: NodeId) -> BTreeSet<ObjectKey> {
+    anticipate_ports_with_dead(view, me, &BTreeSet::new())
+}
+
+/// Works like [`anticipate_ports`] while the hosts of the `dead` nodes do not answer.
+#[doc(hidden)]
+pub fn anticipate_ports_with_dead(view: &mut State, me: NodeId, dead: &BTreeSet<NodeId>) -> BTreeSet<ObjectKey> {
     let mut changed = BTreeSet::new();
 
     // A port leaves its old service in the first round, and reaches its new service in the second.
     for _ in 0..2 {
-        for (command, grace) in compare(view).commands {
+        for (command, grace) in compare(view, dead).commands {
             if grace.is_zero() && may_anticipate(view, me, &command) {
                 changed.extend(view.anticipate(&command));
             }

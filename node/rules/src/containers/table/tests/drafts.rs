@@ -6,7 +6,7 @@ use pontoon_model::object::{EndpointState, EngineSpec};
 use pontoon_model::service::VirtualService;
 
 use super::*;
-use crate::features::services::{anticipate_ports, declarations};
+use crate::features::services::{anticipate_ports, declarations, declarations_with_dead};
 
 impl Site {
     /// Returns a site whose network is the second host's draft `shop`.
@@ -232,4 +232,40 @@ fn the_addresses_of_a_merged_draft_are_former_addresses_while_one_of_its_contain
     site.stop(1, &new);
     site.report(1);
     assert_eq!(past.of_drafts(&site.world.state, old.node), []);
+}
+
+#[test]
+fn a_renamed_project_takes_a_port_from_a_dead_host_and_keeps_it() {
+    for (project, takes_over) in [("new", true), ("old", false)] {
+        let mut site = Site::new(2, "10.0.0.0/24");
+        let serve = |site: &mut Site, host: usize, project: &str| {
+            let endpoint = site.serve(host);
+            let row = site.tables[host].holdings[&endpoint.network].row(endpoint.id).unwrap();
+            let mut workload = row.workload.clone().unwrap();
+
+            workload.labels.insert("com.docker.compose.project".into(), project.into());
+            site.step(host, Event::Labelled(workload));
+            site.report(host);
+            endpoint
+        };
+        let lead = |site: &mut Site, dead: &[NodeId]| {
+            for _ in 0..3 {
+                for (command, _) in declarations_with_dead(&site.world.state, &dead.iter().copied().collect()).commands
+                {
+                    site.world.ok(command);
+                }
+            }
+            Vec::from_iter(site.world.state.published().map(|(service, _)| service.network))
+        };
+
+        let old = serve(&mut site, 0, "old");
+        lead(&mut site, &[]);
+        site.draft();
+        let new = serve(&mut site, 1, project);
+        assert_eq!(lead(&mut site, &[]), [old.network]);
+
+        let holder = if takes_over { new.network } else { old.network };
+        assert_eq!(lead(&mut site, &[old.node]), [holder]);
+        assert_eq!(lead(&mut site, &[]), [holder]);
+    }
 }

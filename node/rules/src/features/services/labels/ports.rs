@@ -12,6 +12,7 @@ use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use crate::cluster::notice::Notice;
+use crate::containers::compose::project;
 use crate::containers::declarations::Comparison;
 use crate::containers::labels::keys::PUBLISH_LABEL;
 use crate::containers::workloads::describe;
@@ -33,6 +34,30 @@ pub(super) struct Wish<'a> {
 impl Wish<'_> {
     fn leads_to(&self, service: &VirtualService, target: u16) -> bool {
         self.service.id == service.id && self.port.target == target
+    }
+
+    /// Returns whether one of the `others` comes from this project under a new name, and takes the port over.
+    fn gives_way(&self, state: &State, others: &[Self], dead: &BTreeSet<NodeId>) -> bool {
+        let is_renamed = |new: &&Self| {
+            new.service.name == self.service.name
+                && new.service.network != self.service.network
+                && project(new.labels) != project(self.labels)
+        };
+        let runs = |new: &&Self| new.endpoint.is_up() && !dead.contains(&new.endpoint.node);
+
+        // The log learns of a takeover without a majority when the old host is back, and the open port is the evidence.
+        // The old host's link still has the port too, so only the younger service counts.
+        let has_taken_over = |new: &Self| {
+            let link = state.host_links.get(&(new.service.network, new.endpoint.node));
+            link.is_some_and(|link| link.open.contains(&new.port.port))
+                && (new.service.created, new.service.id) > (self.service.created, self.service.id)
+        };
+
+        others
+            .iter()
+            .filter(is_renamed)
+            .filter(runs)
+            .any(|new| dead.contains(&self.endpoint.node) || has_taken_over(new))
     }
 }
 
@@ -92,15 +117,21 @@ impl<'a> Problems<'a> {
 }
 
 impl Comparison {
-    /// Adds the commands and warnings for all ports. A published port stays while any container asks for the port.
-    pub(super) fn add_ports(&mut self, state: &State, mut wishes: BTreeMap<Port, Vec<Wish<'_>>>) {
+    /// Adds the commands and warnings for all ports. A published port stays while any container asks for the port,
+    /// unless a renamed project has taken over from a `dead` host.
+    pub(super) fn add_ports(
+        &mut self,
+        state: &State,
+        mut wishes: BTreeMap<Port, Vec<Wish<'_>>>,
+        dead: &BTreeSet<NodeId>,
+    ) {
         let mut problems = Problems::default();
 
         for (service, published) in state.published() {
             let is_met = |wish: &Wish<'_>| wish.leads_to(service, published.target);
             let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
 
-            if published.declared && met.is_empty() {
+            if published.declared && met.iter().all(|wish| wish.gives_way(state, &unmet, dead)) {
                 let ports = [published.port].into();
                 let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
                 let grace = if unmet.iter().any(|wish| wish.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
@@ -114,7 +145,7 @@ impl Comparison {
 
         // Only the wishes for ports that no service publishes are left.
         for wishes in wishes.values() {
-            self.add_free_port(state, wishes);
+            self.add_free_port(state, wishes, dead);
         }
 
         for ((last, _), Problem { endpoint, service, first, mut notice }) in problems.0 {
@@ -178,9 +209,10 @@ impl Comparison {
         self.commands.push((command, delay));
     }
 
-    /// Gives a free port to the container of the first wish, on its best network.
-    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>]) {
-        let Some(Wish { endpoint, labels, service, port }) = wishes.first() else { return };
+    /// Gives a free port to the container of the first wish that does not give way, on its best network.
+    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>], dead: &BTreeSet<NodeId>) {
+        let first = wishes.iter().find(|wish| !wish.gives_way(state, wishes, dead));
+        let Some(Wish { endpoint, labels, service, port }) = first else { return };
         if state.needs_port(port.port) {
             let notice = Notice::new(
                 format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port"),
