@@ -58,11 +58,12 @@ impl<'a> ClusterFacts<'a> {
                 && was_left(lease)
                 && successors.get(lease.address).is_none_or(|successor| !called.is_of(successor))
         };
-        let lost = self.state.leases_of_network(network).find(is_lost)?.address;
+        let lost = self.state.leases_of_network(network).find(is_lost)?;
 
+        let subject = if called.is_namesake(&lost.name) { &server.endpoint.name } else { name };
         let evidence = format!(
-            "{} has changed its address from {lost} to {} since the start of {client}",
-            server.endpoint.name, server.address
+            "{subject} has changed its address from {} to {} since the start of {client}",
+            lost.address, server.address
         );
         let cure = "restart a client that resolves the name only once, such as nginx; or give the server a service, \
                     whose address stays";
