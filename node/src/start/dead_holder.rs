@@ -19,6 +19,9 @@ use crate::member::peers::hosts;
 const TEST_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Maximum time for the same test after the refusal of a MAC, which comes at once.
 const EARLY_TEST_TIMEOUT: Duration = Duration::from_secs(6);
+/// Advice for a chosen address on a draft.
+const DRAFT_HINT: &str = "this host has created the network without a majority: choose no address, or one of \
+    `pontoon lease ls --state spare --stale`, or start the container when the majority is back";
 
 /// Adds the advice to the refusal of a chosen or reserved address.
 pub(super) async fn advise_on_address(
@@ -28,6 +31,12 @@ pub(super) async fn advise_on_address(
     address: Option<IpAddr>,
     error: DaemonError,
 ) -> DaemonError {
+    // No other host has an address of a draft, so a takeover would change nothing.
+    let is_draft = member.view().networks.get(&network).is_some_and(|network| network.draft);
+    if is_draft && address.is_some() && error.is_unanswered() {
+        return DaemonError { hint: DRAFT_HINT.to_owned(), ..error };
+    }
+
     advise(daemon, member, network, address, error, TEST_TIMEOUT).await
 }
 

@@ -9,7 +9,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project};
+use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Plugin, Project};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::{Value, json};
@@ -393,6 +393,26 @@ fn an_explicit_subnet_or_vni_is_refused_and_leaves_nothing_before_release() -> R
         agree_on(cluster, &["plain"])?;
         cluster.engine(1).docker(&format!("{CREATE} {} explicit", options.join(" ")))?;
         appears(cluster, 0, "explicit")
+    })
+}
+
+#[test]
+fn the_refusal_of_an_address_on_a_draft_names_a_cure_that_works_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        cluster.cut_power(0)?;
+        cluster.engine(1).docker(&format!("{CREATE} app"))?;
+        run_on(cluster, 1, "app", "first", "")?;
+        let pool = subnets(cluster, 1, "app")?.remove(0);
+
+        // Before version 29, Docker itself refuses `--ip` on a network without an explicit subnet.
+        let plugin = Plugin::new(&cluster.engine(1).namespaces().path("/run/docker/plugins/pontoon.sock"));
+        let request = |address: &str| json!({ "PoolID": pool, "Address": address });
+        let cure = "lease ls --state spare --stale";
+        plugin.refuses("IpamDriver.RequestAddress", &request(&pool.replace(".0/24", ".10")), &[cure])?;
+
+        let spare = cluster.cli(1).run(cure)?;
+        let address = spare["leases"][0]["lease"]["address"].as_str().with_context(|| spare.to_string())?;
+        plugin.request("IpamDriver.RequestAddress", &request(address)).map(drop)
     })
 }
 
