@@ -307,6 +307,29 @@ fn a_renamed_project_takes_the_port_of_a_dead_host_and_keeps_it() -> Result<()> 
 }
 
 #[test]
+fn with_a_majority_a_port_and_an_address_leave_a_dead_host_for_a_third_host_too_before_release() -> Result<()> {
+    on_engines(&[TWO[0]; 3], |cluster| {
+        let first = Shop::up(cluster, 0, "first", "")?;
+        let old = first.serve(cluster)?.app.addresses;
+        (1..3).try_for_each(|host| appears(cluster, host, &first.network))?;
+        run_on(cluster, 2, &first.network, "client", "")?;
+        let client = serve_on(cluster, 2, &first.network, "client")?;
+
+        cluster.cut_power(0)?;
+        run_on(cluster, 1, &first.network, "app1", "")?;
+        let _successor = serve_on(cluster, 1, &first.network, "app1")?;
+        client.to(&old).leads_to(&["app1"])?;
+
+        let _members = Shop::up(cluster, 1, "shop", "")?.serve(cluster)?;
+        (1..3).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))?;
+
+        cluster.boot(0)?;
+        let _returned = first.serve(cluster)?;
+        (0..3).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))
+    })
+}
+
+#[test]
 fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         let _holders = Shop::up(cluster, 0, "first", "")?.serve(cluster)?;
