@@ -25,10 +25,12 @@ const RECOVERY: Duration = Duration::from_secs(10);
 /// The host of the proxy. It has no vote.
 const PROXY: usize = 1;
 
-/// Resolves the name of a container and that of a service once, at its start.
-const PROXY_SERVER: &str = "listen 8090; location /api { proxy_pass http://api:8091; } \
-    location /site { proxy_pass http://site:8091; }";
-const API_SERVER: &str = "listen 8091; listen [::]:8091; return 200 $hostname;";
+/// Resolves the name of a container and that of a service once, at its start. By default, nginx tries no address of a
+/// name with both families for 10 s after each has failed once, as they do during a reconnection.
+const PROXY_SERVER: &str = "upstream api { server api:8091 max_fails=0; } \
+    upstream site { server site:8091 max_fails=0; } \
+    server { listen 8090; location /api { proxy_pass http://api; } location /site { proxy_pass http://site; } }";
+const API_SERVER: &str = "server { listen 8091; listen [::]:8091; return 200 $hostname; }";
 
 /// Runs a scenario as often as `PONTOON_ROUNDS` says. The scenario returns the time until the proxy has served again.
 fn rounds(scenario: impl Fn(&mut Cluster) -> Result<Duration>) -> Result<()> {
@@ -51,7 +53,7 @@ fn rounds(scenario: impl Fn(&mut Cluster) -> Result<Duration>) -> Result<()> {
 fn nginx(cluster: &Cluster, name: &str, server: &str) -> Result<Value> {
     let folder = cluster.file("nginx").display().to_string();
     let settings = "daemon off; pid /var/lib/nginx/pid; events {}";
-    fs::write(format!("{folder}/{name}.conf"), format!("{settings} http {{ access_log off; server {{ {server} }} }}"))?;
+    fs::write(format!("{folder}/{name}.conf"), format!("{settings} http {{ access_log off; {server} }}"))?;
 
     Ok(json!({
         "image": IMAGE,
