@@ -63,7 +63,7 @@ pub(super) struct SeenRoute {
 impl SeenRoute {
     /// Returns whether a route of the host is ours, and leads to a container with one interface or to its gateway.
     pub(super) fn is_to_container(&self) -> bool {
-        self.ours && self.destination.is_some_and(|to| to.prefix_len() == to.max_prefix_len())
+        self.ours && self.destination.is_some_and(is_single_address)
     }
 }
 

@@ -439,7 +439,8 @@ impl<'a> Collector<'a> {
             let key = seen.key();
             let is_of_interest = match self.desired.objects.get(&key) {
                 Some(wanted) => self.observed.objects.get(&key) != Some(wanted),
-                None if route.ours && address::is_single_address(subnet) => true,
+                // Such a route on the gateway bridge belongs to a container with one interface.
+                None if route.ours && address::is_single_address(subnet) => interface.endpoint.is_some(),
                 None => self.is_link_subnet(&interface.name, subnet),
             };
             if is_of_interest && route.metric == address::connected_metric(subnet) {
