@@ -82,7 +82,7 @@ async fn follow(feature: &Arc<OneInterface>, member: &Arc<Member>, task: &Task) 
 
         // Only a later scan shows that the new engine has restored its containers.
         if is_lending && !std::mem::replace(&mut was_lending, true) {
-            scans.mark_unchanged();
+            drop(scans.borrow_and_update());
         }
         was_lending &= is_lending;
 
@@ -94,8 +94,8 @@ async fn follow(feature: &Arc<OneInterface>, member: &Arc<Member>, task: &Task) 
             () = sleep(POLL), if is_unsettled => Extent::View,
             _ = scans.changed(), if is_lending => Extent::EngineRuns,
             // A repaired interface is a new one, without its swap.
-            Ok(drift) = async { status.wait_for(|now| now.drift != repairs).await.map(|now| now.drift.clone()) } => {
-                repairs = drift;
+            true = async { status.wait_for(|now| now.drift != repairs).await.is_ok() } => {
+                repairs = status.borrow().drift.clone();
                 Extent::Everything
             }
             _ = upkeep.tick() => Extent::Everything,

@@ -9,6 +9,7 @@ use pontoon_store::model::object::{Network, Sandbox};
 use pontoon_store::model::port::Port;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{Instant, sleep, spawn_blocking, timeout, watch};
+use tracing::warn;
 
 use super::ports::{self, Wanted};
 use crate::member::Member;
@@ -113,7 +114,9 @@ pub(super) async fn wait_for_tables(member: &Member, mut rounds: watch::Receiver
     };
 
     // The container can do without its tables for a moment, so nothing here fails its start.
-    let _ = timeout(TABLES_TIMEOUT, written).await;
+    if timeout(TABLES_TIMEOUT, written).await.is_err() {
+        warn!(%endpoint, "a container starts before its table of services, so its first connection can fail");
+    }
 }
 
 /// Returns whether the cluster has objects whose kernel rules depend on the facts.
