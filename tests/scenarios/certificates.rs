@@ -252,8 +252,10 @@ fn a_locked_cluster_has_no_key_on_any_disk() -> Result<()> {
             ensure!(members.iter().all(|member| member["node"]["authority"] == 2), "{status}");
             Ok(())
         })?;
+        // The cure alone is no proof: for a moment, a node can show it in the failed renewal of another node.
         let lacks_key = |host: usize, cluster: &Cluster| -> Result<bool> {
-            Ok(cluster.status(host)?["warnings"].to_string().contains("pontoon cluster unlock"))
+            let warnings = cluster.status(host)?["warnings"].to_string();
+            Ok(warnings.contains("this daemon has not received the unlock key") && warnings.contains("cluster unlock"))
         };
         ensure!(!lacks_key(0, cluster)? && lacks_key(1, cluster)?, "who was told the key?");
         // After a restart the node has lost the unlock key, and everything else continues.

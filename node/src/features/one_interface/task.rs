@@ -25,7 +25,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 /// Runs until the member stops. The swaps then stay in the kernel.
 pub(super) async fn run(feature: Arc<OneInterface>, member: Arc<Member>, tasks: TaskBoard) {
     let forever = async {
-        drop(member.reconciler.status().wait_for(|status| status.first_pass_done).await);
+        let _ = member.reconciler.status().wait_for(|status| status.first_pass_done).await;
         if !feature.on_thread(OneInterface::has_remains).await.unwrap_or(false) {
             wait_for_need(&feature, &member).await;
         }
