@@ -119,7 +119,7 @@ fn traffic_outlasts_pontoond_and_docker_with_newest_engine() -> Result<()> {
             wait_for(damage, SOON, || web.is_as_on_a_bridge().and_then(|_| web.has_ipv6_as_on_a_bridge()))?;
         }
 
-        // A VPN client removes the default route, and relies on its absence.
+        // A VPN client removes the default route, and relies on its absence. docs/known-issues.md advises that.
         web.container.ip("route del default")?;
         cluster.daemon(0).term()?;
         cluster.daemon(0).up()?;
