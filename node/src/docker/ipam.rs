@@ -9,6 +9,7 @@ use std::time::Duration;
 use ipnet::IpNet;
 use pontoon_proto::ShellCommand;
 use pontoon_rules::containers::table::Event;
+use pontoon_rules::dataplane::gateway::overlaps;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::engine::is_name;
 use pontoon_rules::engine::networks::{NetworkAnswer, NetworkEvent, PoolMeaning, PoolRequest, PoolSource, is_handle};
@@ -101,8 +102,7 @@ async fn free_subnet(daemon: &Daemon, member: &Member, cidr: IpNet) {
         return;
     }
 
-    let overlaps = |other: IpNet| other.contains(&cidr) || cidr.contains(&other);
-    removal::make_way(member, &daemon.slot, |network| network.subnets.iter().any(|own| overlaps(own.cidr))).await;
+    removal::make_way(member, &daemon.slot, |network| network.subnets.iter().any(|own| overlaps(own.cidr, cidr))).await;
 }
 
 /// Returns a pool that the host chooses without the log; `None` if the user has chosen the subnet.

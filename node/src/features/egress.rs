@@ -59,7 +59,6 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::wall_clock;
 use prost::Message;
 use tokio::sync::{Notify, watch};
-use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 
 use self::drops::EgressDrops;
@@ -73,7 +72,7 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::identity::EGRESS_DROPS;
 use crate::kernel::{self, HostKernel, OutboundFilter};
 use crate::member::Member;
-use crate::member::feature::{Concern, Feature, Start};
+use crate::member::feature::{Concern, Feature, Start, on_thread};
 use crate::member::tasks::Tasks;
 use crate::requests::request_of;
 
@@ -189,7 +188,7 @@ impl Feature for Egress {
     }
 
     async fn leave(self: Arc<Self>) -> Vec<String> {
-        let failure = self.on_thread(Self::remove).await.err();
+        let failure = on_thread(&self, Self::remove).await.err();
         Vec::from_iter(failure.map(|error| format!("could not remove the egress filter from this host: {error}")))
     }
 }
@@ -316,7 +315,7 @@ impl Egress {
         if let Some(mut writer) = self.writer.try_lock() {
             return self.open_addresses(writer.as_mut(), endpoint, answer);
         }
-        self.on_thread(move |this| this.open_addresses(this.writer.lock().as_mut(), endpoint, answer)).await
+        on_thread(self, move |this| this.open_addresses(this.writer.lock().as_mut(), endpoint, answer)).await
     }
 
     fn open_addresses(
@@ -446,15 +445,7 @@ impl Egress {
     /// Makes a pass, if the host has a filter or needs one.
     async fn pass(self: &Arc<Self>, extent: Extent) -> Result<(), DaemonError> {
         let Some(member) = self.member_in_need() else { return Ok(()) };
-        self.on_thread(move |this| this.make_pass(&member, extent)).await
-    }
-
-    async fn on_thread<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Self) -> Result<T, DaemonError> + Send + 'static,
-    ) -> Result<T, DaemonError> {
-        let this = self.clone();
-        spawn_blocking(move || work(&this)).await.map_err(|error| DaemonError::bug(error.to_string()))?
+        on_thread(self, move |this| this.make_pass(&member, extent)).await
     }
 }
 

@@ -24,7 +24,6 @@ use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::features::one_interface::{self, Container, Obstacle, Swap, is_wanted};
 use pontoon_store::model::object::Network;
 use tokio::sync::Notify;
-use tokio::task::spawn_blocking;
 use tracing::warn;
 
 use self::pass::{Extent, Progress};
@@ -33,7 +32,7 @@ use crate::config::Config;
 use crate::engine::EngineFacts;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
-use crate::member::feature::{Concern, Feature, Start};
+use crate::member::feature::{Concern, Feature, Start, on_thread};
 use crate::member::tasks::Tasks;
 use crate::member::warnings::coded;
 
@@ -73,7 +72,7 @@ impl Feature for OneInterface {
         }
 
         if start.joining.is_some() {
-            return self.on_thread(|this| this.progress.lock().kernel(&this.names).map(drop)).await;
+            return on_thread(&self, |this| this.progress.lock().kernel(&this.names).map(drop)).await;
         }
         let admitted = self.pass(Extent::Start(start.endpoint.id)).await;
         self.wake.notify_one();
@@ -104,7 +103,7 @@ impl Feature for OneInterface {
     }
 
     async fn leave(self: Arc<Self>) -> Vec<String> {
-        let failure = self.on_thread(Self::remove).await.err();
+        let failure = on_thread(&self, Self::remove).await.err();
         Vec::from_iter(failure.map(|error| format!("could not remove the routes to this host's containers: {error}")))
     }
 }
@@ -129,15 +128,7 @@ impl OneInterface {
 
     async fn pass(self: &Arc<Self>, extent: Extent) -> Result<(), DaemonError> {
         let Some(member) = self.member.lock().upgrade() else { return Ok(()) };
-        self.on_thread(move |this| this.make_pass(&member, &extent)).await
-    }
-
-    async fn on_thread<T: Send + 'static>(
-        self: &Arc<Self>,
-        work: impl FnOnce(&Self) -> Result<T, DaemonError> + Send + 'static,
-    ) -> Result<T, DaemonError> {
-        let this = self.clone();
-        spawn_blocking(move || work(&this)).await.map_err(|error| DaemonError::bug(error.to_string()))?
+        on_thread(self, move |this| this.make_pass(&member, &extent)).await
     }
 }
 

@@ -9,6 +9,7 @@ use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::Warning;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Endpoint;
+use pontoon_store::rt::spawn_blocking;
 
 use super::Member;
 use super::tasks::Tasks;
@@ -118,4 +119,13 @@ impl fmt::Debug for Features {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("Features").finish_non_exhaustive()
     }
+}
+
+/// Does blocking work of a feature on a thread.
+pub(crate) async fn on_thread<F: Send + Sync + 'static, T: Send + 'static>(
+    feature: &Arc<F>,
+    work: impl FnOnce(&F) -> Result<T, DaemonError> + Send + 'static,
+) -> Result<T, DaemonError> {
+    let feature = feature.clone();
+    spawn_blocking(move || work(&feature)).await.map_err(|error| DaemonError::bug(error.to_string()))?
 }

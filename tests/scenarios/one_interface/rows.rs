@@ -1,4 +1,4 @@
-//! What holds for a container on a bridge, and needs the option on a network of Pontoon. No check has a second try.
+//! These checks pass on a bridge, and need the option on a network of Pontoon. No check has a second try.
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};

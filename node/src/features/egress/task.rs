@@ -13,6 +13,7 @@ use super::{Egress, gateway};
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::gateway_ports::LinkEvents;
 use crate::member::Member;
+use crate::member::feature::on_thread;
 use crate::periodic::changed;
 
 /// Interval of the upkeep, and of the retries of a failed pass.
@@ -44,7 +45,7 @@ pub(super) async fn run(egress: Arc<Egress>, member: Arc<Member>, tasks: TaskBoa
             drop(egress.progress.lock());
             Ok(())
         };
-        let _ = egress.on_thread(wait).await;
+        let _ = on_thread(&egress, wait).await;
     }
 }
 
@@ -69,7 +70,7 @@ async fn follow(egress: &Arc<Egress>, member: &Arc<Member>, on_listening: impl F
 
     // The sockets report all later changes. The repair and the first pass find the earlier ones.
     let links = LinkEvents::open().map_err(deaf)?;
-    let alarm = egress.on_thread(|this| Ok(this.opened(&mut this.writer.lock())?.filter.alarm()?)).await?;
+    let alarm = on_thread(egress, |this| Ok(this.opened(&mut this.writer.lock())?.filter.alarm()?)).await?;
     repair(egress).await;
     on_listening();
 
@@ -81,7 +82,7 @@ async fn follow(egress: &Arc<Egress>, member: &Arc<Member>, on_listening: impl F
             let _ = this.make_pass(&member, extent);
             this.retire(&member)
         };
-        if egress.on_thread(work).await? {
+        if on_thread(egress, work).await? {
             return Ok(());
         }
 
@@ -102,7 +103,7 @@ async fn follow(egress: &Arc<Egress>, member: &Arc<Member>, on_listening: impl F
 
 /// After a failure, the next pass over the ports tries again, and reports the error.
 async fn repair(egress: &Arc<Egress>) {
-    let _ = egress.on_thread(Egress::repair).await;
+    let _ = on_thread(egress, Egress::repair).await;
 }
 
 fn deaf(error: io::Error) -> DaemonError {

@@ -22,7 +22,7 @@ pub(super) enum Extent {
     View,
     /// No others. Another program has changed the host's table.
     HostRules,
-    /// Those of the host's links with these names.
+    /// The containers of the host's links with these names.
     Links(BTreeSet<String>),
     /// The container of this endpoint, which is about to send. Only its failure fails the pass.
     Start(EndpointId),

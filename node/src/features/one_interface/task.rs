@@ -13,6 +13,7 @@ use super::pass::Extent;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::gateway_ports::LinkEvents;
 use crate::member::Member;
+use crate::member::feature::on_thread;
 use crate::periodic::changed;
 
 /// Interval of the passes over everything, which repair the changes that cause no event.
@@ -26,7 +27,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(2);
 pub(super) async fn run(feature: Arc<OneInterface>, member: Arc<Member>, tasks: TaskBoard) {
     let forever = async {
         let _ = member.reconciler.status().wait_for(|status| status.first_pass_done).await;
-        if !feature.on_thread(OneInterface::has_remains).await.unwrap_or(false) {
+        if !on_thread(&feature, OneInterface::has_remains).await.unwrap_or(false) {
             wait_for_need(&feature, &member).await;
         }
         let task = tasks.task("one-interface");
@@ -62,7 +63,7 @@ async fn follow(feature: &Arc<OneInterface>, member: &Arc<Member>, task: &Task) 
     // The sockets report all later changes. The first pass finds the earlier ones.
     task.begin();
     let links = LinkEvents::open().map_err(deaf)?;
-    let alarm = feature.on_thread(|this| Ok(this.progress.lock().host(&this.names)?.alarm()?)).await?;
+    let alarm = on_thread(feature, |this| Ok(this.progress.lock().host(&this.names)?.alarm()?)).await?;
 
     let mut extent = Extent::Everything;
     let mut repairs = status.borrow().drift.clone();
@@ -76,7 +77,7 @@ async fn follow(feature: &Arc<OneInterface>, member: &Arc<Member>, task: &Task) 
             let progress = this.progress.lock();
             Ok((!is_retired).then(|| (progress.is_unsettled(), progress.lends_addresses)))
         };
-        let waits = feature.on_thread(work).await?;
+        let waits = on_thread(feature, work).await?;
         task.end(Ok::<(), DaemonError>(()));
         let Some((is_unsettled, is_lending)) = waits else { return Ok(()) };
 
