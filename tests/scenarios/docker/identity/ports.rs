@@ -2,6 +2,7 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::sync::atomic::{AtomicU16, Ordering};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -122,7 +123,11 @@ impl Client {
 
     /// Returns a socket that takes answers only from the called address.
     fn udp_socket(&self) -> Result<UdpSocket> {
-        let socket = self.netns.enter(|| Ok(UdpSocket::bind("0.0.0.0:0")?))?;
+        // The kernel could choose the port of an earlier socket, whose flow still leads to the server's earlier address.
+        static NEXT_PORT: AtomicU16 = AtomicU16::new(20_000);
+        let port = NEXT_PORT.fetch_add(1, Ordering::Relaxed);
+
+        let socket = self.netns.enter(|| Ok(UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?))?;
         socket.connect(self.to)?;
         socket.set_read_timeout(Some(SOON))?;
         Ok(socket)
