@@ -68,7 +68,7 @@ pub(crate) struct EngineFacts {
     pub(crate) processes: Mutex<BTreeMap<String, Arc<ContainerProcess>>>,
 }
 
-/// The facts in Docker's files that the names of a restricted container need. The methods take a container's id, and block.
+/// The facts in Docker's files that a container needs before its start. The methods take a container's id, and block.
 pub(crate) trait EngineFiles: Debug + Send + Sync {
     /// Returns the servers from the option `--dns` of the container, or else of the engine; `None` if unreadable.
     fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>>;
@@ -78,6 +78,12 @@ pub(crate) trait EngineFiles: Debug + Send + Sync {
 
     /// Returns the container's addresses on the network with this name.
     fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr>;
+
+    /// Returns the option `gw-priority` of each network, by the network's name or id; `None` if unreadable.
+    fn gateway_priorities(&self, container: &str) -> Option<BTreeMap<String, i64>>;
+
+    /// Returns whether the container has the capability `NET_ADMIN`; `None` if unreadable.
+    fn is_network_admin(&self, container: &str) -> Option<bool>;
 }
 
 /// Facts about a running container that discovery needs on the container's host, and never serves.

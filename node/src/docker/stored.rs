@@ -141,6 +141,20 @@ impl EngineFiles for StoredEngine {
         let settings = &stored["NetworkSettings"]["Networks"][network];
         ["IPAddress", "GlobalIPv6Address"].iter().filter_map(|key| settings[key].as_str()?.parse().ok()).collect()
     }
+
+    fn gateway_priorities(&self, container: &str) -> Option<BTreeMap<String, i64>> {
+        let stored = self.container_file(container, "config.v2.json")?;
+        let networks = stored["NetworkSettings"]["Networks"].as_object()?.iter();
+        Some(networks.map(|(key, own)| (key.clone(), own["GwPriority"].as_i64().unwrap_or_default())).collect())
+    }
+
+    fn is_network_admin(&self, container: &str) -> Option<bool> {
+        let stored = self.container_file(container, "hostconfig.json")?;
+        let mut added = stored["CapAdd"].as_array().into_iter().flatten().filter_map(Value::as_str);
+        let is_admin = |name: &str| ["NET_ADMIN", "CAP_NET_ADMIN", "ALL"].contains(&name.to_uppercase().as_str());
+
+        Some(stored["Privileged"] == true || added.any(is_admin))
+    }
 }
 
 fn read_json(path: impl AsRef<Path>) -> Option<Value> {

@@ -265,14 +265,9 @@ pub(super) fn set_default_route(
     netlink.run(netlink.handle.route().add(message).replace().execute())
 }
 
-/// `ip route del default dev NAME metric METRIC proto 112`
-pub(super) fn delete_default_route(
-    netlink: &mut Netlink,
-    index: u32,
-    family: Family,
-    metric: u32,
-) -> Result<(), Refusal> {
-    netlink.run(netlink.handle.route().del(default_route(index, family, None, metric)).execute())
+/// `ip route del default dev NAME proto 112`. In a deletion, the metric 0 stands for any metric.
+pub(super) fn delete_default_route(netlink: &mut Netlink, index: u32, family: Family) -> Result<(), Refusal> {
+    netlink.run(netlink.handle.route().del(default_route(index, family, None, 0)).execute())
 }
 
 /// `ip route replace default via GATEWAY dev NAME metric METRIC proto 112`

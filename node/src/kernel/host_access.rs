@@ -5,7 +5,9 @@ use std::net::IpAddr;
 
 use ipnet::IpNet;
 use netlink_packet_core::{NLM_F_CREATE, NLM_F_REPLACE};
-use netlink_packet_route::route::{RouteAttribute, RouteHeader, RouteMessage, RouteProtocol, RouteScope, RouteType};
+use netlink_packet_route::route::{
+    RouteAttribute, RouteHeader, RouteMessage, RouteMetric, RouteProtocol, RouteScope, RouteType,
+};
 use netlink_packet_route::{AddressFamily, RouteNetlinkMessage};
 use pontoon_rules::dataplane::desired::Extent;
 use pontoon_rules::dataplane::gateway::DOCKER_GATEWAY;
@@ -16,12 +18,16 @@ use super::address::{self, PROTOCOL};
 use super::error::{KernelError, Refusal};
 use super::facts::is_on_link;
 use super::fast_path::filter::LOOPBACK;
-use super::link;
 use super::nft::{OutboundAlarm, Shapes, Tables};
 use super::socket::Netlink;
+use super::{link, sysctl};
 
 /// Number of the table with the host's own addresses (`RT_TABLE_LOCAL`).
 const LOCAL_TABLE: u8 = 255;
+/// First version of Linux on which `bpf_redirect_peer` ignores the MTU of the receiver.
+const PASSES_LARGE_FRAMES: [u32; 2] = [5, 12];
+/// Bit of the MTU in `RTAX_LOCK`. Older kernels ignore a route's MTU for forwarded packets unless it is locked.
+const MTU_LOCK: u32 = 1 << 2;
 
 /// Keeps the host's objects in step with the swaps.
 pub(crate) struct HostWriter {
@@ -59,7 +65,8 @@ impl HostWriter {
     pub(crate) fn write(&mut self, swaps: &[Swap]) -> Result<(), KernelError> {
         let bridges = self.bridges().map_err(KernelError::netlink("find the gateway bridges"))?;
         let addresses = self.addresses_of(&bridges).map_err(KernelError::netlink("list the host's addresses"))?;
-        let HostAccess { table, routes, .. } = HostAccess::of(swaps.iter(), &addresses, &self.names);
+        let drops_large_frames = sysctl::is_release_before(PASSES_LARGE_FRAMES);
+        let HostAccess { table, routes, .. } = HostAccess::of(swaps, &addresses, drops_large_frames, &self.names);
 
         let found = self.tables.observe(&table, &Extent::default(), &mut self.shapes)?;
         if found.as_ref().map_or(!swaps.is_empty(), |found| *found != table) {
@@ -144,10 +151,11 @@ fn parse(mut message: RouteMessage, bridges: &BTreeMap<String, u32>) -> Option<H
         return Some(HostRoute::Local(to));
     }
     let (bridge, _) = bridges.iter().find(|(_, index)| seen.index == Some(**index) && seen.table.is_none())?;
-    Some(HostRoute::Bridge { to, bridge: bridge.clone(), source: seen.source })
+    Some(HostRoute::Bridge { to, bridge: bridge.clone(), source: seen.source, mtu: seen.mtu })
 }
 
-/// Returns `local ADDRESS dev lo proto 112`, or `ADDRESS dev BRIDGE src SOURCE proto 112`. `None`: the bridge is gone.
+/// Returns `local ADDRESS dev lo proto 112`, or `ADDRESS dev BRIDGE src SOURCE mtu lock MTU proto 112`. `None`: the bridge
+/// is gone.
 fn message(route: &HostRoute, bridges: &BTreeMap<String, u32>) -> Option<RouteMessage> {
     let mut message = RouteMessage::default();
     let header = &mut message.header;
@@ -157,7 +165,10 @@ fn message(route: &HostRoute, bridges: &BTreeMap<String, u32>) -> Option<RouteMe
             (header.table, header.kind, header.scope) = (LOCAL_TABLE, RouteType::Local, RouteScope::Host);
             (*gateway, LOOPBACK, None)
         }
-        HostRoute::Bridge { to, bridge, source } => {
+        HostRoute::Bridge { to, bridge, source, mtu } => {
+            let locked = |mtu| RouteAttribute::Metrics(vec![RouteMetric::Lock(MTU_LOCK), RouteMetric::Mtu(mtu)]);
+            message.attributes.extend(mtu.map(locked));
+
             (header.table, header.kind, header.scope) =
                 (RouteHeader::RT_TABLE_MAIN, RouteType::Unicast, RouteScope::Link);
             (*to, *bridges.get(bridge)?, *source)

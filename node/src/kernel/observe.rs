@@ -16,7 +16,7 @@ use pontoon_rules::dataplane::object::{
     TunnelRoute, Veth, VethPeer, Vxlan, VxlanSettings, WireGuard, slot_named,
 };
 use pontoon_rules::dataplane::observed::{Observed, SandboxState};
-use pontoon_rules::dataplane::outer::{docker_port_of, inner_end, route_metric};
+use pontoon_rules::dataplane::outer::{docker_port_of, inner_end};
 use pontoon_store::model::encryption::{Slot, Transport, TunnelKey};
 use pontoon_store::model::id::{EndpointId, Mac, Vni};
 use pontoon_store::model::object::Sandbox;
@@ -418,7 +418,7 @@ impl<'a> Collector<'a> {
         let is_on_overlay = |end: &VethEnd| {
             Some(end.veth.endpoint) == endpoint && end.veth.network.is_some() && end.link.peer_index == route.index
         };
-        route.ours && route.metric == route_metric(route.family) && self.veths.iter().any(is_on_overlay)
+        route.ours && self.veths.iter().any(is_on_overlay)
     }
 
     /// Adds the desired routes to subnets on our interfaces. If a subnet has several routes, prefers the route that

@@ -11,8 +11,8 @@ use netlink_packet_route::link::{BridgePortState, InfoBridgePort};
 use netlink_sys::Socket;
 use nix::sys::socket::{MsgFlags, recv};
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_rules::dataplane::outer::{name_beside, route_metric};
-use pontoon_rules::features::one_interface::{Container, OuterPort, Swap};
+use pontoon_rules::dataplane::outer::name_beside;
+use pontoon_rules::features::one_interface::{Container, OuterPort, Swap, Wishes};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Family;
 use socket2::SockRef;
@@ -203,12 +203,12 @@ impl Wiring<'_> {
     }
 
     /// Leads the container's packets through an outer port. Returns when they pass.
-    pub(crate) fn lead(&mut self, port: &OuterPort, swaps: &[Swap]) -> Result<(), KernelError> {
+    pub(crate) fn lead(&mut self, port: &OuterPort, swaps: &[Swap], wishes: &Wishes) -> Result<(), KernelError> {
         let Some(outer) = self.find(&port.name)? else { return Ok(()) };
         let bridge = self.find_on_host(&port.bridge)?;
 
         for swap in swaps {
-            self.add_swap(swap, port, &outer, &bridge)?;
+            self.add_swap(swap, wishes.metric(Family::of(swap.gateway)), port, &outer, &bridge)?;
         }
         self.with_hooks(|hooks, programs| hooks.attach(&outer, Hook::Ingress(outer.index), &programs.inward))?;
         if outer.up {
@@ -224,7 +224,14 @@ impl Wiring<'_> {
         self.wait_until_forwarding(&port.name, &events)
     }
 
-    fn add_swap(&mut self, swap: &Swap, port: &OuterPort, outer: &Link, bridge: &Link) -> Result<(), KernelError> {
+    fn add_swap(
+        &mut self,
+        swap: &Swap,
+        metric: u32,
+        port: &OuterPort,
+        outer: &Link,
+        bridge: &Link,
+    ) -> Result<(), KernelError> {
         let Some(Pair { port: own_port, interface, was_carrier }) = self.pairs.get(&swap.endpoint) else {
             return Ok(());
         };
@@ -237,7 +244,6 @@ impl Wiring<'_> {
 
         // As on a bridge, nobody repairs the route: a VPN client removes it on purpose.
         if has_moved || !was_carrier || !outer.up {
-            let metric = route_metric(Family::of(swap.gateway));
             let narrower = Some(bridge.mtu).filter(|narrower| *narrower < mtu);
             address::set_default_route(&mut self.inside.netlink, interface.index, swap.gateway, metric, narrower)
                 .map_err(KernelError::netlink(format!("set the default route via {}", interface.name)))?;
@@ -273,12 +279,7 @@ impl Wiring<'_> {
             let has = |family| keys.contains(&(port.index, family == Family::V6));
 
             for family in [Family::V4, Family::V6].into_iter().filter(|family| !has(*family)) {
-                match address::delete_default_route(
-                    &mut self.inside.netlink,
-                    interface.index,
-                    family,
-                    route_metric(family),
-                ) {
+                match address::delete_default_route(&mut self.inside.netlink, interface.index, family) {
                     Ok(()) | Err(Refusal { errno: libc::ESRCH | libc::ENODEV | libc::EOPNOTSUPP, .. }) => {}
                     Err(refusal) => return Err(KernelError::netlink("remove a default route")(refusal)),
                 }

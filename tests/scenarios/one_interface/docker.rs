@@ -199,6 +199,53 @@ fn the_way_out_follows_the_networks_of_a_container_with_newest_engine() -> Resul
     })
 }
 
+#[test]
+fn a_container_chooses_its_default_route_as_on_a_bridge_with_newest_engine() -> Result<()> {
+    on_engines(&[NEWEST], |cluster| {
+        let engine = cluster.engine(0);
+        engine.docker("network create local")?;
+        for network in ["one", "two"] {
+            cluster.cli(0).run(&format!("network create {network} --one-interface --ipv6 --wait"))?;
+        }
+
+        for (network, port) in [("local", 8000), ("one", 8001)] {
+            let name = format!("vpn-{network}");
+            let vpn = start(cluster, 0, &name, port, &format!("--cap-add NET_ADMIN --net {network}"))?;
+            vpn.is_as_on_a_bridge()?;
+            leaks_nothing_after_its_tunnel(&vpn).context(network)?;
+        }
+
+        // docs/known-issues.md: such a container joins a bridge only while it is stopped.
+        start(cluster, 0, "admin", 8002, "--privileged --net one")?;
+        fails_with(engine.docker("network connect local admin"), "file exists")?;
+        reaches(cluster, 0, "admin", OUTSIDE)?;
+        for line in ["stop -t 0 admin", "network connect local admin", "start admin"] {
+            engine.docker(line)?;
+        }
+        reaches(cluster, 0, "admin", OUTSIDE)?;
+
+        for (priorities, gateway) in [([1, 0], "10.0.0.1"), ([0, 1], "10.0.1.1"), ([-1, 0], "10.0.1.1")] {
+            let [one, two] = priorities;
+            let options = format!("--net name=one,gw-priority={one} --net name=two,gw-priority={two}");
+            leads_out_through(&start(cluster, 0, "both", 8003, &options)?, gateway, 2).context(options)?;
+            engine.docker("rm -f both")?;
+        }
+        Ok(())
+    })
+}
+
+/// Does what a VPN client does to the default routes, and then ends the tunnel.
+fn leaks_nothing_after_its_tunnel(vpn: &Subject) -> Result<()> {
+    let script =
+        "ip link add tun0 up type veth peer name far; ip link set far up; ip address add fd00:7::2/64 dev tun0 nodad
+        ip route change default dev tun0; ip -6 route replace default dev tun0
+        ip link del tun0; ip route show default; ip -6 route show default";
+
+    let remains = vpn.container.run("sh", &["-ec", script])?;
+    ensure!(remains.trim().is_empty(), "{remains}");
+    Ok(())
+}
+
 /// Checks that a connection to the outside outlasts a command of Docker.
 fn keeps_its_connection(cluster: &Cluster, subject: &Subject, line: &str) -> Result<()> {
     let far = listen(cluster.outside(), (OUTSIDE, 0).into())?;

@@ -70,7 +70,8 @@ fn egress_rules_hold(cluster: &mut Cluster, web: &Subject, own: IpAddr) -> Resul
     let alias = web.host.run("sh", &["-c", "ip link show master docker_gwbridge | grep -o 'pontoon: .*'"])?;
     let prefix = alias.split_whitespace().nth(2).context("no record")?;
     let gateway = prefix.rsplit_once('.').context("no address")?.0;
-    let wake = format!("ip link set eth1 up; ip address add {prefix} dev eth1; ip route add default via {gateway}.1");
+    let wake =
+        format!("ip link set eth1 up; ip address add {prefix} dev eth1; ip route replace default via {gateway}.1");
     web.container.run("sh", &["-ec", &wake])?;
     web.container.cannot_reach(OUTSIDE.into())
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, Netns, OUTSIDE, OUTSIDE6};
 use pontoon_tests::refusal::fails_as;
-use pontoon_tests::time_limit;
+use pontoon_tests::{time_limit, wait_for};
 use serde_json::Value;
 use socket2::{Domain, Socket, Type};
 
@@ -176,6 +176,26 @@ impl Subject {
 
         drop(server);
         is_refused(&self.lan, self.public).context("the closed port")
+    }
+
+    /// Checks that each sender of a packet beyond the container's MTU learns that MTU.
+    pub(crate) fn tells_its_mtu(&self) -> Result<()> {
+        let learns = |sender: &Netns, socket: &UdpSocket, to: SocketAddr| {
+            socket.send_to(&[7; 1450], to)?;
+            wait_for(&format!("the MTU towards {to}"), TIMEOUT, || {
+                ensure!(sender.run("ip", &["route", "get", &to.ip().to_string()])?.contains("mtu"));
+                Ok(())
+            })
+        };
+        learns(&self.lan, &datagram_socket(&self.lan, self.public.ip())?, self.public)?;
+
+        for far in [IpAddr::from(OUTSIDE), OUTSIDE6.into()] {
+            let server = self.outside.enter(|| Ok(UdpSocket::bind((far, 0))?))?;
+            server.set_read_timeout(Some(time_limit(TIMEOUT)))?;
+            datagram_socket(&self.container, far)?.send_to(b"?", server.local_addr()?)?;
+            learns(&self.outside, &server, server.recv_from(&mut [0])?.1)?;
+        }
+        Ok(())
     }
 }
 

@@ -37,6 +37,10 @@ pub(crate) fn with_cni() -> Result<()> {
 
         let web = Subject::new(cluster, 0, container.netns.clone(), [8001, TARGET]);
         has_only_eth0(&web.container)?;
+        // This kernel holds received packets to the interface's MTU, as a bridge with that MTU does.
+        if std::fs::read_to_string("/proc/sys/kernel/osrelease")?.starts_with("5.10.") {
+            web.tells_its_mtu()?;
+        }
         web.is_as_on_a_bridge()?;
         web.has_ipv6_as_on_a_bridge()?;
         web.serves_datagrams()?;

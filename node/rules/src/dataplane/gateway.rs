@@ -24,7 +24,7 @@ const IPV6_IFNAME: &str = "pontoon6";
 pub const RUNTIME_IFNAME: &str = "pontoon0";
 
 /// Increase of the metric that leaves the preferred default route to an engine's bridge. Podman's bridges have 100.
-pub(super) const BEHIND_BRIDGES: u32 = 1024;
+pub(crate) const BEHIND_BRIDGES: u32 = 1024;
 
 /// MTU of the gateway bridge if no interface has the VTEP's address.
 const ETHERNET_MTU: u32 = 1500;

@@ -5,10 +5,8 @@
 //! Docker's bridge stands in for a port of Docker, and is named after it.
 
 use pontoon_model::id::Mac;
-use pontoon_model::object::Family;
 
-use super::gateway::BEHIND_BRIDGES;
-use super::object::{Ipv6, Route, VethPeer};
+use super::object::{Ipv6, VethPeer};
 
 /// MAC of the gateway in each container, as in `node/bpf/swap.c`. Running containers have it in their caches.
 const GATEWAY_MAC: [u8; 6] = [0x16, 0x70, 0x6f, 0x6e, 0x74, 0x6e];
@@ -33,10 +31,4 @@ pub fn docker_port_of(name: &str) -> Option<&str> {
 pub fn inner_end(name: &str) -> VethPeer {
     let mac = Mac::new(GATEWAY_MAC).expect("the first byte is even and not zero");
     VethPeer { ifname: name.to_owned(), mac, mtu: MAX_MTU, up: false, ipv6: Ipv6::Off }
-}
-
-/// Returns the metric of a container's default route towards its outer port. An engine fails to add the route of a bridge
-/// if the usual metric is taken.
-pub fn route_metric(family: Family) -> u32 {
-    Route::metric_of(family) + BEHIND_BRIDGES
 }

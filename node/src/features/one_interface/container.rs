@@ -1,6 +1,9 @@
 //! Brings the swaps of one container in order. All calls block.
 
-use pontoon_rules::features::one_interface::{Container, Obstacle, OuterPort, Swap};
+use std::collections::BTreeSet;
+
+use pontoon_rules::features::one_interface::{Container, Obstacle, OuterPort, Swap, Wishes};
+use pontoon_store::model::id::EndpointId;
 
 use crate::error::DaemonError;
 use crate::kernel::one_interface::{DockerPort, OneInterfaceKernel, Wiring};
@@ -14,6 +17,10 @@ pub(super) struct Known {
     pub(super) container: Container,
     /// True if a new gateway port of Docker gets an outer port. Otherwise, a program may have bound its address.
     pub(super) may_replace: bool,
+    /// The container's settings. `None` until a pass has read them.
+    pub(super) wishes: Option<Wishes>,
+    /// The interface that gets the default route in this pass, in place of the present one.
+    pub(super) favourite: Option<EndpointId>,
     /// Name of Docker's gateway port. A container that is also on a bridge has none.
     pub(super) docker_port: Option<String>,
     /// Number of passes that have found Docker's gateway interface incomplete.
@@ -109,7 +116,10 @@ impl Known {
 
         if let Some(port) = &present.own_port {
             match wiring.is_outer(port) {
-                Some(true) => swaps.extend(lead(wiring, port, present.swaps_for_own_port(port, &wiring.carriers()))?),
+                Some(true) => {
+                    let own = present.swaps_for_own_port(port, &self.carriers(wiring));
+                    swaps.extend(self.lead(wiring, port, own)?);
+                }
                 Some(false) if !present.is_of_docker => self.keep_two_interfaces(&present, Obstacle::Started),
                 _ => {}
             }
@@ -127,7 +137,7 @@ impl Known {
         (docker, port): (&DockerPort, &OuterPort),
         surroundings: &Surroundings<'_>,
     ) -> Result<Vec<(String, Swap)>, DaemonError> {
-        let possible = present.swaps_for_docker(port, &wiring.carriers());
+        let possible = present.swaps_for_docker(port, &self.carriers(wiring));
         let obstacle = if possible.is_some() { Obstacle::Started } else { Obstacle::Family };
 
         let Some(swaps) = possible.filter(|_| self.may_replace || docker.is_replaced()) else {
@@ -143,7 +153,7 @@ impl Known {
             wiring.add_outer_port(docker)?;
             (surroundings.filter_ports)(present)?;
 
-            let swaps = lead(wiring, port, swaps)?;
+            let swaps = self.lead(wiring, port, swaps)?;
             wiring.rest(docker, surroundings.lends_addresses)?;
             Ok(swaps)
         };
@@ -160,9 +170,19 @@ impl Known {
         self.may_replace = false;
         self.obstacle = present.wants_one_interface().then_some(obstacle);
     }
-}
 
-fn lead(wiring: &mut Wiring<'_>, port: &OuterPort, swaps: Vec<Swap>) -> Result<Vec<(String, Swap)>, DaemonError> {
-    wiring.lead(port, &swaps)?;
-    Ok(swaps.into_iter().map(|swap| (port.name.clone(), swap)).collect())
+    /// Returns the interfaces that have the first claim to the default routes.
+    fn carriers(&self, wiring: &Wiring<'_>) -> BTreeSet<EndpointId> {
+        self.favourite.filter(|favourite| wiring.has(*favourite)).map_or_else(|| wiring.carriers(), |own| [own].into())
+    }
+
+    fn lead(
+        &self,
+        wiring: &mut Wiring<'_>,
+        port: &OuterPort,
+        swaps: Vec<Swap>,
+    ) -> Result<Vec<(String, Swap)>, DaemonError> {
+        wiring.lead(port, &swaps, &self.wishes.clone().unwrap_or_default())?;
+        Ok(swaps.into_iter().map(|swap| (port.name.clone(), swap)).collect())
+    }
 }

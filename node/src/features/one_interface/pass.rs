@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 
 use pontoon_rules::dataplane::naming::KernelNames;
-use pontoon_rules::features::one_interface::{self, Container, Obstacle, is_wanted};
+use pontoon_rules::features::one_interface::{self, Container, Obstacle, Wishes, is_wanted};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::state::State;
 
@@ -217,9 +217,15 @@ impl OneInterface {
         let mut result = Ok(());
         for (netns, known) in known.iter_mut().filter(|(netns, _)| due.contains(netns)) {
             let is_starting = matches!(extent, Extent::Start(endpoint) if has_endpoint(&known.container, *endpoint));
-            if is_starting {
-                known.may_replace |= known.container.is_of_docker && !self.runs_already(member, &known.container);
+            let is_new = is_starting && known.container.is_of_docker && !self.runs_already(member, &known.container);
+            known.may_replace |= is_new;
+
+            if known.wishes.is_none() {
+                known.wishes = self.wishes_of(member, &known.container);
             }
+            // A later move of the default route would end the container's connections.
+            let deciding = known.wishes.as_ref().filter(|_| is_new);
+            known.favourite = deciding.and_then(|wishes| wishes.favourite(&member.view(), &known.container));
 
             let had_failed = matches!(known.obstacle, Some(Obstacle::Refused(_)));
             match known.converge(kernel, netns, &surroundings) {
@@ -231,6 +237,18 @@ impl OneInterface {
             }
         }
         result
+    }
+
+    /// Reads the settings of a container of Docker.
+    fn wishes_of(&self, member: &Member, container: &Container) -> Option<Wishes> {
+        let first = container.interfaces.first().filter(|_| container.is_of_docker)?;
+        let endpoint = member.view().endpoints.get(&first.endpoint)?.clone();
+        let id = endpoint.container_id.as_ref()?;
+
+        let files = self.engine.files.lock().clone()?;
+        let priorities = files.gateway_priorities(id)?;
+        let is_admin = files.is_network_admin(id)?;
+        Some(Wishes::new(&member.view(), &endpoint, priorities, is_admin))
     }
 
     fn runs_already(&self, member: &Member, container: &Container) -> bool {

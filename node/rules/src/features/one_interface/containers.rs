@@ -37,7 +37,7 @@ pub struct Interface {
     /// MTU, whose change needs a new entry in the kernel.
     mtu: u32,
     /// True if the network has the option.
-    is_wanted: bool,
+    pub(super) is_wanted: bool,
     addresses: Vec<OwnAddress>,
 }
 
@@ -94,6 +94,8 @@ pub struct Swap {
     pub outer: IpAddr,
     /// Name of the gateway bridge.
     pub bridge: String,
+    /// MTU of the interface.
+    pub(super) mtu: u32,
     pub(super) host: HostRole,
 }
 
@@ -126,7 +128,8 @@ impl Container {
         let (interface, own) =
             with_family.min_by_key(|(interface, _)| (!is_carrier(interface), !interface.is_wanted))?;
         let OwnAddress { address, gateway, host } = *own;
-        Some(Swap { endpoint: interface.endpoint, own: address, gateway, outer, bridge: port.bridge.clone(), host })
+        let Interface { endpoint, mtu, .. } = *interface;
+        Some(Swap { endpoint, own: address, gateway, outer, bridge: port.bridge.clone(), mtu, host })
     }
 }
 

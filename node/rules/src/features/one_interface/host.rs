@@ -54,6 +54,8 @@ pub enum HostRoute {
         bridge: String,
         /// Source of the host's packets.
         source: Option<IpAddr>,
+        /// Largest packet, if the host must fragment or refuse larger ones.
+        mtu: Option<u32>,
     },
 }
 
@@ -68,11 +70,12 @@ pub struct HostAccess {
 }
 
 impl HostAccess {
-    /// Derives the objects. `bridge_addresses`: the addresses of both gateway bridges.
-    pub fn of<'a>(swaps: impl Iterator<Item = &'a Swap>, bridge_addresses: &[IpAddr], names: &KernelNames) -> Self {
+    /// Derives the objects. `bridge_addresses`: the addresses of both gateway bridges. `drops_large_frames`: the kernel
+    /// gives a container no frame beyond the MTU of its interface, and tells no sender.
+    pub fn of(swaps: &[Swap], bridge_addresses: &[IpAddr], drops_large_frames: bool, names: &KernelNames) -> Self {
         let mut access = Self { table: table(names), routes: BTreeSet::new() };
-        for swap in swaps.filter(|swap| swap.host != HostRole::None) {
-            access.add(swap);
+        for swap in swaps {
+            access.add(swap, drops_large_frames.then_some(swap.mtu));
         }
 
         for &address in bridge_addresses {
@@ -81,22 +84,26 @@ impl HostAccess {
         access
     }
 
-    fn add(&mut self, swap: &Swap) {
+    fn add(&mut self, swap: &Swap, mtu: Option<u32>) {
         let Swap { own, gateway, outer, .. } = *swap;
         let sets = sets_for(own);
-        let route = |to, source| HostRoute::Bridge { to, bridge: swap.bridge.clone(), source };
+        let route = |to, source| HostRoute::Bridge { to, bridge: swap.bridge.clone(), source, mtu };
+
+        // A UDP server at the wildcard answers from the source of the route. IPv6 takes only an interface's address there.
+        let source = Some(gateway).filter(|_| outer.is_ipv4() && swap.host != HostRole::None);
+        if source.is_some() || mtu.is_some() {
+            self.routes.insert(route(outer, source));
+        }
+        if swap.host == HostRole::None {
+            return;
+        }
 
         self.routes.insert(HostRoute::Local(gateway));
         self.table.extend(&sets.sources, [[Value::Address(gateway)]]);
         self.table.elements.insert(sets.gateways.element([Value::Address(outer)]), Some(Value::Address(gateway)));
 
-        // A UDP server at the wildcard answers from the source of the route. IPv6 takes only an interface's address there.
-        if outer.is_ipv4() {
-            self.routes.insert(route(outer, Some(gateway)));
-        }
-
         if swap.host == HostRole::Neighbour {
-            self.routes.insert(route(own, own.is_ipv4().then_some(gateway)));
+            self.routes.insert(route(own, source));
             self.table.elements.insert(sets.outer.element([Value::Address(own)]), Some(Value::Address(outer)));
         }
     }

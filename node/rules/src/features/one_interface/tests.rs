@@ -86,7 +86,7 @@ fn the_host_takes_no_address_that_it_uses_otherwise_and_passes_no_policy() {
         let target = |route| match route {
             HostRoute::Local(to) | HostRoute::Bridge { to, .. } => IpAddr::to_string(&to),
         };
-        Vec::from_iter(HostAccess::of(swaps.iter(), &[], &KernelNames::default()).routes.into_iter().map(target))
+        Vec::from_iter(HostAccess::of(&swaps, &[], false, &KernelNames::default()).routes.into_iter().map(target))
     };
     let with_route = |device: &str| {
         let route = object::HostRoute { destination: "10.0.0.0/8".parse().unwrap(), device: device.to_owned() };
