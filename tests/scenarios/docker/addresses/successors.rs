@@ -25,12 +25,21 @@ const RECOVERY: Duration = Duration::from_secs(10);
 /// The host of the proxy. It has no vote.
 const PROXY: usize = 1;
 
-/// Resolves the name of a container and that of a service once, at its start. By default, nginx tries no address of a
-/// name with both families for 10 s after each has failed once, as they do during a reconnection.
-const PROXY_SERVER: &str = "upstream api { server api:8091 max_fails=0; } \
-    upstream site { server site:8091 max_fails=0; } \
+/// Resolves the name of a container and that of a service once, at its start.
+const PROXY_SERVER: &str = "upstream api { server api:8091; } upstream site { server site:8091; } \
     server { listen 8090; location /api { proxy_pass http://api; } location /site { proxy_pass http://site; } }";
 const API_SERVER: &str = "server { listen 8091; listen [::]:8091; return 200 $hostname; }";
+
+/// The form of the project.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Form {
+    /// `site` is an alias.
+    Alias,
+    /// `site` is a service.
+    Service,
+    /// `site` is a service, and the network has both families.
+    DualStack,
+}
 
 /// Runs a scenario as often as `PONTOON_ROUNDS` says. The scenario returns the time until the proxy has served again.
 fn rounds(scenario: impl Fn(&mut Cluster) -> Result<Duration>) -> Result<()> {
@@ -65,19 +74,23 @@ fn nginx(cluster: &Cluster, name: &str, server: &str) -> Result<Value> {
     }))
 }
 
-/// Writes a host's project. `api` answers with the name of its host. Without `has_service`, `site` is only an alias.
-fn shop(cluster: &Cluster, host: usize, has_service: bool) -> Result<Project> {
+/// Writes a host's project. `api` answers with the name of its host.
+fn shop(cluster: &Cluster, host: usize, form: Form) -> Result<Project> {
     let mut api = nginx(cluster, "api", API_SERVER)?;
     api["hostname"] = json!(format!("h{}", host + 1));
     api["restart"] = json!("always");
-    if has_service {
-        api["labels"] = json!({ "pontoon.service": "site" });
-    } else {
+    if form == Form::Alias {
         api["networks"] = json!({ "default": { "aliases": ["site"] } });
+    } else {
+        api["labels"] = json!({ "pontoon.service": "site" });
     }
 
-    let services = json!({ "api": api, "web": nginx(cluster, "web", PROXY_SERVER)? });
-    let network = json!({ "driver": "pontoon", "ipam": { "driver": "pontoon" }, "enable_ipv6": has_service });
+    // nginx rests a name with two addresses for 10 s after each has failed once, as they do during a reconnection.
+    let has_ipv6 = form == Form::DualStack;
+    let proxy = PROXY_SERVER.replace(":8091;", if has_ipv6 { ":8091 max_fails=0;" } else { ":8091;" });
+
+    let services = json!({ "api": api, "web": nginx(cluster, "web", &proxy)? });
+    let network = json!({ "driver": "pontoon", "ipam": { "driver": "pontoon" }, "enable_ipv6": has_ipv6 });
     let file = json!({ "services": services, "networks": { "default": network } });
     Project::with_file(ComposeVersion::Newest, cluster.engine(host), "shop", &file.to_string())
 }
@@ -133,7 +146,7 @@ fn no_restart_is_advised(cluster: &Cluster) -> Result<()> {
 
 /// Starts the server on the first host, and the proxy on the second.
 fn spread(cluster: &Cluster) -> Result<([Project; 2], Proxy)> {
-    let projects = [shop(cluster, 0, false)?, shop(cluster, PROXY, false)?];
+    let projects = [shop(cluster, 0, Form::Alias)?, shop(cluster, PROXY, Form::Alias)?];
     projects[0].run("up -d api")?;
     appears(cluster, PROXY, NETWORK)?;
 
@@ -180,11 +193,20 @@ fn nginx_follows_a_move() -> Result<()> {
 
 #[test]
 fn nginx_follows_a_merge() -> Result<()> {
+    follows_a_merge(Form::DualStack)
+}
+
+#[test]
+fn nginx_with_its_defaults_follows_a_merge_before_release() -> Result<()> {
+    follows_a_merge(Form::Service)
+}
+
+fn follows_a_merge(form: Form) -> Result<()> {
     rounds(|cluster| {
         cluster.drop_between(&[(0, 1), (1, 0)])?;
-        let first = shop(cluster, 0, true)?;
+        let first = shop(cluster, 0, form)?;
         first.run("create api")?;
-        let second = shop(cluster, PROXY, true)?;
+        let second = shop(cluster, PROXY, form)?;
         let proxy = Proxy::start(cluster, &second, "api web", "h2")?;
 
         let api = serve_on(cluster, PROXY, NETWORK, "shop-api-1")?;
