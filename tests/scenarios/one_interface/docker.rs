@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, OUTSIDE, OUTSIDE6};
+use pontoon_tests::lab::{Cluster, EngineKind, IMAGE, Netns, OUTSIDE, OUTSIDE6};
 use pontoon_tests::refusal::fails_with;
 use pontoon_tests::{elapse, wait_for};
 
@@ -267,6 +267,11 @@ fn leads_out_through(subject: &Subject, gateway: &str, addresses: usize) -> Resu
 
         subject.serves_its_port()?;
         subject.exchanges_datagrams(OUTSIDE.into())
+    })
+    .with_context(|| {
+        let show =
+            |netns: &Netns| netns.run("sh", &["-c", "ip address; ip route; ip neighbour; bridge link; bridge fdb"]);
+        [&subject.container, &subject.host].map(|netns| show(netns).unwrap_or_default()).join("\n")
     })
 }
 
