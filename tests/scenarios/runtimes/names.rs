@@ -12,7 +12,7 @@ use anyhow::{Context, Result, ensure};
 use hickory_proto::op::{Message, MessageType, OpCode, ResponseCode};
 use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
-use pontoon_tests::lab::dns::question;
+use pontoon_tests::lab::dns::{DnsClient, question};
 use pontoon_tests::lab::{Cluster, Container, IMAGE, Netns, OUTSIDE, Options, ROUTER, ROUTER6, Software, run_with};
 use pontoon_tests::wait_for;
 
@@ -515,5 +515,41 @@ fn a_container_without_a_real_name_server_gets_that_of_its_host_before_release()
         let isolated = finds(&format!("run --rm --net inside,closed {IMAGE}"));
         ensure!(server.clients.lock().len() == before, "an isolated container has asked the host: {isolated:?}");
         Ok(())
+    })
+}
+
+#[test]
+fn each_container_has_an_srv_target_whatever_the_form_of_its_id() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.cli(0).run("network create app")?;
+        // containerd begins an id with the namespace, and two hosts can have the same id.
+        let ids =
+            [(0, "default-worker-1"), (0, "default-worker-2"), (1, "default-worker-1"), (1, "1b2c3d4e-aaaa-Bb.c")];
+
+        let mut containers = Vec::new();
+        let mut expected = Vec::new();
+        for (index, (host, id)) in ids.into_iter().enumerate() {
+            let container = cluster.container(host, &format!("c{index}"))?;
+            let ports = serde_json::json!({"portMappings": [{"hostPort": 8080 + index, "containerPort": 80}]});
+            let args = format!("pontoon.name=c{index};pontoon.aliases=pool");
+            let mut call = cluster.cni(&container, "app").with_args(&args).with_runtime_config(ports);
+            call.env.insert("CNI_CONTAINERID", id.to_owned());
+            expected.extend(call.add()?);
+            containers.push(container);
+        }
+        expected.sort();
+
+        let client = DnsClient::of_server(containers[0].netns.clone(), LAN, PATIENCE)?;
+        wait_for("all targets", SOON, || {
+            let mut found = Vec::new();
+            for record in client.query("pool", RecordType::SRV)?.answers {
+                let RData::SRV(service) = record.data else { continue };
+                found.extend(client.addresses(&service.target.to_ascii())?);
+            }
+            found.sort();
+            ensure!(found == expected, "{found:?} instead of {expected:?}");
+            Ok(())
+        })
     })
 }

@@ -31,7 +31,7 @@ pub mod error;
 pub mod events;
 pub mod filters;
 mod hosts;
-mod ids;
+pub(super) mod ids;
 mod images;
 mod labels;
 pub mod listings;

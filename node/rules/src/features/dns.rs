@@ -15,7 +15,7 @@ use pontoon_model::container::Health;
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_model::movable::MovableAddress;
 use pontoon_model::object::{Endpoint, Family, Network, NodeState};
-use pontoon_model::owner::Owner;
+use pontoon_model::owner::{Owner, Runtime};
 use pontoon_model::port::Protocol;
 use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
@@ -33,6 +33,7 @@ use crate::containers::former::{self, Successors};
 use crate::containers::labels::keys::SERVICE_LABEL;
 use crate::containers::seen::Links;
 use crate::containers::single;
+use crate::features::discovery::ids::container_id;
 
 /// Returns the domain in which an exposed host finds the names of a network.
 pub fn domain(network: &Network) -> String {
@@ -530,8 +531,25 @@ impl<'a> Directory<'a> {
 
 /// Returns the endpoints with a name, an alias or an id on a network. An endpoint can occur twice.
 fn named<'a>(state: &'a State, network: NetworkId, name: &str) -> impl Iterator<Item = &'a Endpoint> {
-    let by_id = is_id(name).then(|| state.endpoints_of_container(network, name));
+    let by_id = is_id(name).then(|| with_id(state, network, name));
     state.endpoints_called(network, name).chain(by_id.into_iter().flatten())
+}
+
+/// Returns the endpoints whose container has an id with this beginning. No index has the derived ids of CNI.
+fn with_id<'a>(state: &'a State, network: NetworkId, start: &str) -> Vec<&'a Endpoint> {
+    let indexed = Vec::from_iter(state.endpoints_of_container(network, start));
+    if !indexed.is_empty() {
+        return indexed;
+    }
+
+    let of_cni = state.endpoints_of_network(network).filter(|endpoint| endpoint.runtime == Some(Runtime::Cni));
+    of_cni.filter(|endpoint| container_id(endpoint).is_some_and(|id| id.starts_with(start))).collect()
+}
+
+/// Returns a name that only this container has, with any engine: the short form of its id in discovery.
+#[doc(hidden)]
+pub fn short_id(endpoint: &Endpoint) -> Option<String> {
+    container_id(endpoint).map(|id| Endpoint::short_id(&id))
 }
 
 /// Returns each endpoint once, the oldest first.

@@ -8,7 +8,7 @@ use hickory_proto::rr::rdata::{A, AAAA, PTR, SRV};
 use hickory_proto::rr::{DNSClass, Name, RData, Record, RecordType};
 use hickory_proto::serialize::binary::{BinEncodable, BinEncoder};
 use parking_lot::Mutex;
-use pontoon_rules::features::dns::{Directory, addresses, without_search_domain};
+use pontoon_rules::features::dns::{Directory, addresses, short_id, without_search_domain};
 use pontoon_store::model::object::{Endpoint, Family};
 use rand::seq::SliceRandom;
 
@@ -170,9 +170,7 @@ pub(super) fn find(query: &Query, directory: &Directory<'_>, round_robin: &Round
 fn find_srv(name: &str, directory: &Directory<'_>) -> Option<Vec<RData>> {
     let mut targets = BTreeSet::new();
     for (endpoint, port) in directory.services(name) {
-        if let Some(container_id) = &endpoint.container_id {
-            targets.insert((Endpoint::short_id(container_id), port));
-        }
+        targets.extend(short_id(endpoint).map(|target| (target, port)));
     }
 
     // Some clients take the first record. They get the lowest port, of any replica.

@@ -12,7 +12,7 @@ use crate::containers::inventory::{Inventory, NetworkDescription};
 
 /// Returns the id of an endpoint's container in the inventory and in a view. An id of CNI is a text such as
 /// `default-web`, which several hosts can have.
-pub(super) fn container_id(endpoint: &Endpoint) -> Option<Cow<'_, str>> {
+pub(crate) fn container_id(endpoint: &Endpoint) -> Option<Cow<'_, str>> {
     let id = endpoint.container_id.as_deref()?;
 
     Some(match endpoint.runtime {
