@@ -18,6 +18,7 @@
 //! - `extra_hosts`: the option `--add-host` of such a container
 //! - `seals`: keeps the queries of such a container from Docker's resolver
 //! - `rounds`: lets the start of a container wait for its names
+//! - `cookie`: keeps a client from expecting a cookie in vain
 //! - `transport`: messages on UDP and TCP
 //! - `counts`: counters of queries and responses
 
@@ -25,6 +26,7 @@ mod answer;
 pub mod api;
 mod caught;
 pub(crate) mod client;
+mod cookie;
 mod counts;
 pub(crate) mod extra_hosts;
 mod forwarder;

@@ -12,6 +12,7 @@ use pontoon_rules::features::dns::{Directory, addresses, short_id, without_searc
 use pontoon_store::model::object::{Endpoint, Family};
 use rand::seq::SliceRandom;
 
+use super::cookie;
 use super::counts::AnswerKind;
 
 /// Time to live of a response, in seconds. A released address is not leased again for at least this time, so a cached
@@ -22,10 +23,10 @@ const DOCKER_TTL: u32 = 600;
 /// Length of a DNS header, in bytes (RFC 1035, section 4.1.1).
 pub(super) const HEADER_BYTES: usize = 12;
 /// Maximum length of a UDP response that every client accepts, in bytes (RFC 1035, section 2.3.4).
-pub(super) const PLAIN_UDP_BYTES: u16 = 512;
+const PLAIN_UDP_BYTES: u16 = 512;
 /// Maximum length of a UDP response with EDNS, in bytes. Large datagrams are safe because the response stays on the
 /// host.
-pub(super) const EDNS_UDP_BYTES: u16 = 4096;
+const EDNS_UDP_BYTES: u16 = 4096;
 /// Maximum length of a label, in bytes. A greater length byte starts a pointer or another type of label.
 const MAX_LABEL_BYTES: u8 = 63;
 /// Length of the type and the class that end a question, in bytes.
@@ -74,9 +75,28 @@ pub(super) struct Query {
     pub(super) message: Message,
     /// Subject of the query; `None` if no container can match.
     subject: Option<Subject>,
+    /// Option that the client expects in the response; usually empty.
+    cookie: Vec<u8>,
 }
 
 impl Query {
+    /// Returns the maximum length of a response before the client's cookie is added, in bytes.
+    pub(super) fn room(&self, transport: Transport) -> u16 {
+        let limit = match (transport, &self.message.edns) {
+            (Transport::Tcp, _) => u16::MAX,
+            (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
+            (Transport::Udp, None) => PLAIN_UDP_BYTES,
+        };
+        limit - self.cookie.len() as u16
+    }
+
+    /// Encodes a response, with the client's cookie.
+    fn respond(&self, reply: &Message, transport: Transport, kind: AnswerKind) -> Reaction {
+        let Some(mut bytes) = emit(reply, self.room(transport)) else { return Reaction::Nothing };
+        cookie::add(&mut bytes, &self.cookie);
+        Reaction::Answer(bytes, kind)
+    }
+
     /// Makes the response have the records of another name.
     pub(super) fn redirect(&mut self, name: String) {
         self.subject = Some(Subject::Name(name));
@@ -123,6 +143,7 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
     if u16::from_be_bytes([questions_high, questions_low]) != 1 || question(message).is_none() {
         return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     }
+    let cookie = cookie::expected(message).to_vec();
     let Ok(message) = Message::from_vec(message) else {
         return Err(refuse(ResponseCode::FormErr, AnswerKind::Malformed));
     };
@@ -136,7 +157,7 @@ pub(super) fn read(message: &[u8]) -> Result<Query, Reaction> {
 
     let is_internet = message.queries[0].query_class() == DNSClass::IN;
     let subject = subject(message.queries[0].name()).filter(|_| is_internet);
-    Ok(Query { message, subject })
+    Ok(Query { message, subject, cookie })
 }
 
 /// Parses a message that a container has sent to any name server. Returns `None` unless a stub resolver asks: updates,
@@ -226,15 +247,9 @@ pub(super) fn is_of_engine(response: &[u8]) -> bool {
 /// Builds the response with these records.
 pub(super) fn answer(query: &Query, transport: Transport, found: Vec<RData>) -> Reaction {
     let mut reply = reply_to(&query.message);
-    let limit = match (transport, &query.message.edns) {
-        (Transport::Tcp, _) => u16::MAX,
-        (Transport::Udp, Some(edns)) => edns.max_payload().clamp(PLAIN_UDP_BYTES, EDNS_UDP_BYTES),
-        (Transport::Udp, None) => PLAIN_UDP_BYTES,
-    };
-
     if query.message.edns.as_ref().is_some_and(|edns| edns.version() > 0) {
         reply.metadata.response_code = ResponseCode::BADVERS;
-        return response(&reply, limit, AnswerKind::Refused);
+        return query.respond(&reply, transport, AnswerKind::Refused);
     }
 
     let kind = match &query.subject {
@@ -244,7 +259,7 @@ pub(super) fn answer(query: &Query, transport: Transport, found: Vec<RData>) -> 
     };
     let name = query.message.queries[0].name();
     reply.add_answers(found.into_iter().map(|data| Record::from_rdata(name.clone(), TTL, data)));
-    response(&reply, limit, kind)
+    query.respond(&reply, transport, kind)
 }
 
 /// Builds the response for a name with these addresses.
@@ -258,7 +273,7 @@ pub(super) fn answer_addresses(query: &Query, transport: Transport, mut addresse
 pub(super) fn refusal(query: &Query, code: ResponseCode) -> Reaction {
     let mut reply = reply_to(&query.message);
     reply.metadata.response_code = code;
-    response(&reply, PLAIN_UDP_BYTES, AnswerKind::Refused)
+    query.respond(&reply, Transport::Udp, AnswerKind::Refused)
 }
 
 /// Builds a SERVFAIL response to a query that Docker's resolver did not answer. Returns `None` for a message without a

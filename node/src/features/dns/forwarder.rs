@@ -13,6 +13,7 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
 use super::answer::{HEADER_BYTES, question};
+use super::cookie;
 
 /// Delay after a socket error that is unrelated to a query.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -87,7 +88,7 @@ impl Forwarder {
         let pending = PendingQuery { query, from, since: Instant::now() };
 
         let Some(id) = self.unused_id() else { return Err(NotForwarded::TooMany(pending)) };
-        let mut outgoing = message.to_owned();
+        let mut outgoing = cookie::without_request(message).into_owned();
         outgoing[ID].copy_from_slice(&id.to_be_bytes());
         self.waiting().insert(id, pending);
         self.forwarded.notify_one();

@@ -19,7 +19,7 @@ use super::counts::AnswerKind;
 use super::lookup::Lookups;
 use super::servers::{HOST_FILE, chosen, is_of_host, servers_in};
 use super::transport::{DNS_PORT, UPSTREAM_SOCKETS, host_socket};
-use super::upstream::{AliasChain, FreshQuery, NEXT_SERVER_DELAY, UpstreamResponse, first_final, name_text};
+use super::upstream::{AliasChain, Answered, FreshQuery, NEXT_SERVER_DELAY, UpstreamResponse, first_final, name_text};
 use crate::error::DaemonError;
 use crate::features::egress::drops;
 
@@ -84,14 +84,14 @@ impl OutsideNames {
         let failure = || server_failure(message, AnswerKind::Failed);
         let Some(response) = self.ask_all(query, transport, servers).await else { return Some(failure()) };
         if let Some(endpoint) = endpoint
-            && let Some(chain) = response.chain()
+            && let Some(answered) = response.answered()
         {
             if allowed.is_empty() {
                 drops::add_query(&self.lookups.member, endpoint, &name, true);
-                drops::add_shared(&self.lookups.member, endpoint, &name, &chain.addresses, rights);
+                drops::add_shared(&self.lookups.member, endpoint, &name, &answered.chain.addresses, rights);
             }
             let names = if allowed.is_empty() { vec![name] } else { allowed };
-            if self.learn(endpoint, &names, &chain).await.is_err() && is_enforced {
+            if self.learn_all(endpoint, &names, &answered, rights).await.is_err() && is_enforced {
                 return Some(failure());
             }
         }
@@ -114,15 +114,20 @@ impl OutsideNames {
         }
 
         let mut names = match endpoint {
-            Some(endpoint) => self.lookups.names.egress.origins_of(endpoint, name).await,
+            Some(endpoint) => self.allowed_origins(endpoint, name, rights).await,
             None => Vec::new(),
         };
-        names.retain(|name| rights.allows_name(name));
-
         if rights.allows_name(name) || endpoint.is_some_and(|endpoint| self.names_open_address(endpoint, query, rights))
         {
             names.push(name.to_owned());
         }
+        names
+    }
+
+    /// Returns the allowed names whose aliases lead to a name.
+    async fn allowed_origins(&self, endpoint: EndpointId, name: &str, rights: &Rights) -> Vec<String> {
+        let mut names = self.lookups.names.egress.origins_of(endpoint, name).await;
+        names.retain(|name| rights.allows_name(name));
         names
     }
 
@@ -183,6 +188,26 @@ impl OutsideNames {
         let socket = spawn_blocking(move || open(Domain::for_address(address), kind)).await??;
         socket.attach_filter(&NOT_FROM_LOOPBACK)?;
         query.ask(socket, address).await
+    }
+
+    /// Opens the addresses of a response for these names. The additional addresses of a server count as its own answer.
+    async fn learn_all(
+        &self,
+        endpoint: EndpointId,
+        names: &[String],
+        answered: &Answered,
+        rights: &Rights,
+    ) -> Result<(), DaemonError> {
+        self.learn(endpoint, names, &answered.chain).await?;
+
+        for (server, chain) in answered.of_servers.iter().filter(|(server, _)| !server.contains('\\')) {
+            let mut names = self.allowed_origins(endpoint, server, rights).await;
+            if names.is_empty() || rights.allows_name(server) {
+                names.push(server.clone());
+            }
+            self.learn(endpoint, &names, chain).await?;
+        }
+        Ok(())
     }
 
     /// Opens the addresses of a chain, as the answer for each of these names.

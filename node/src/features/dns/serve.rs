@@ -24,7 +24,7 @@ use super::lookup::{ClientEndpoints, Lookups};
 use super::restricted::{OutsideNames, OutsideQuery};
 use super::server::{Connection, NameServer, Received, serve_tcp, serve_udp};
 use super::transport::{IDLE_TIMEOUT, MAX_MESSAGE_BYTES, Relays, exchange};
-use super::{Dns, RETRY_DELAY};
+use super::{Dns, RETRY_DELAY, cookie};
 use crate::kernel::{Detour, Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
 use crate::periodic::changed;
@@ -299,7 +299,7 @@ impl NameServer for ContainerDns {
             return Ok(reaction);
         }
 
-        Ok(match self.forward_by_tcp(&mut connection.upstream, message).await {
+        Ok(match self.forward_by_tcp(&mut connection.upstream, &cookie::without_request(message)).await {
             Ok(bytes) => Reaction::Answer(bytes, AnswerKind::PassedOn),
             Err(_) => server_failure(message, AnswerKind::Failed),
         })

@@ -1,5 +1,6 @@
 //! Asks the name servers for a restricted container, and reads their responses.
 
+use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -8,25 +9,28 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use hickory_proto::op::{Edns, Header, Message, MessageType, OpCode, ResponseCode};
-use hickory_proto::rr::{DNSClass, Name, RData};
+use hickory_proto::rr::rdata::HTTPS;
+use hickory_proto::rr::rdata::svcb::{SVCB, SvcParamValue};
+use hickory_proto::rr::{DNSClass, Name, RData, Record};
 use hickory_proto::serialize::binary::BinDecodable;
 use socket2::Socket;
 use tokio::net::TcpSocket;
 use tokio::time::{sleep, timeout};
 
-use super::answer::{EDNS_UDP_BYTES, HEADER_BYTES, PLAIN_UDP_BYTES, Query, Transport, question};
+use super::answer::{HEADER_BYTES, Query, Transport, question};
+use super::cookie;
 use super::transport::{exchange, receive_datagram, send_datagram};
 
 /// Time after which the next server is asked too. The third server is then asked before a client's timeout of 5 s.
 pub(super) const NEXT_SERVER_DELAY: Duration = Duration::from_secs(2);
 /// Maximum time for the response of one server, as in Docker's resolver (moby: `extIOTimeout`).
 const SERVER_TIMEOUT: Duration = Duration::from_secs(4);
-/// Length of a UDP response that needs no fragments on any IPv6 path, in bytes.
-const UNFRAGMENTED_BYTES: u16 = 1232;
 /// Maximum number of aliases in a chain.
 const MAX_CHAIN: usize = 16;
+/// Maximum number of servers in a response whose additional addresses count.
+const MAX_SERVERS: usize = 256;
 
-/// A query with only the question and the DNSSEC flags of a client's query. Any other byte could carry data out.
+/// A query with only the question, the size and the DNSSEC flags of a client's query. Any other byte could carry data out.
 pub(super) struct FreshQuery {
     bytes: Vec<u8>,
     /// Transport of the client. A truncated response makes the client itself change to TCP.
@@ -46,9 +50,8 @@ impl FreshQuery {
         message.add_query(asked);
 
         if let Some(wish) = &original.edns {
-            let size = [EDNS_UDP_BYTES, UNFRAGMENTED_BYTES].into_iter().find(|size| *size <= wish.max_payload());
             let mut edns = Edns::new();
-            edns.set_max_payload(size.unwrap_or(PLAIN_UDP_BYTES)).set_dnssec_ok(wish.flags().dnssec_ok);
+            edns.set_max_payload(query.room(Transport::Udp)).set_dnssec_ok(wish.flags().dnssec_ok);
             message.set_edns(edns);
         }
         Some(Self { bytes: message.to_vec().ok()?, transport })
@@ -125,30 +128,32 @@ pub(super) struct UpstreamResponse {
 /// The records of a response that belong to the queried name.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct AliasChain {
-    /// Targets of the aliases, in their order.
+    /// Targets of the aliases, in their order. The target of an HTTPS or SVCB record is an alias too (RFC 9460).
     pub(super) targets: Vec<String>,
-    /// Addresses of the last name.
+    /// Addresses of the last name, also the hints in its HTTPS and SVCB records.
     pub(super) addresses: Vec<IpAddr>,
     /// Longest time to live of the records.
     pub(super) ttl: Duration,
+    /// Servers that the records of the last name point to, as with SRV or MX.
+    servers: Vec<Name>,
 }
 
-impl UpstreamResponse {
-    fn is_final(&self) -> bool {
-        matches!(self.code, ResponseCode::NoError | ResponseCode::NXDomain)
-    }
+/// The addresses that a client can take from a response.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) struct Answered {
+    pub(super) chain: AliasChain,
+    /// Records of the additional section, by the name of the chain's server to which they belong.
+    pub(super) of_servers: BTreeMap<String, AliasChain>,
+}
 
-    /// Follows the aliases from the queried name. Returns `None` if the response has no readable answers.
-    pub(super) fn chain(&self) -> Option<AliasChain> {
-        let message = Message::from_vec(&self.bytes).ok()?;
-        if self.code != ResponseCode::NoError || message.answers.is_empty() {
-            return None;
-        }
+impl AliasChain {
+    /// Follows the aliases from a name, within one section of a response.
+    fn follow(records: &[Record], first: &Name) -> Self {
+        let mut chain = Self::default();
+        let mut next = Some(first);
 
-        let mut chain = AliasChain::default();
-        let mut next = Some(message.queries.first()?.name());
         while let Some(name) = next.take() {
-            for record in message.answers.iter().filter(|own| own.name == *name && own.dns_class == DNSClass::IN) {
+            for record in records.iter().filter(|own| own.name == *name && own.dns_class == DNSClass::IN) {
                 // A time with the highest bit counts as zero (RFC 2181, section 8).
                 let seconds = i32::try_from(record.ttl).unwrap_or(0).unsigned_abs();
                 chain.ttl = chain.ttl.max(Duration::from_secs(seconds.into()));
@@ -157,21 +162,67 @@ impl UpstreamResponse {
                     RData::CNAME(target) if chain.targets.len() < MAX_CHAIN => {
                         chain.targets.push(name_text(&target.0));
                         chain.addresses.clear();
+                        chain.servers.clear();
                         next = Some(&target.0);
                         break;
                     }
+                    RData::HTTPS(HTTPS(service)) | RData::SVCB(service) => chain.add_service(name, service),
+                    RData::SRV(service) => chain.servers.push(service.target.clone()),
+                    RData::MX(mail) => chain.servers.push(mail.exchange.clone()),
+                    RData::NS(server) => chain.servers.push(server.0.clone()),
                     data => chain.addresses.extend(data.ip_addr()),
                 }
             }
         }
-        Some(chain)
+        chain
     }
 
-    /// Returns the bytes with the id and the spelling of the client's query.
+    fn add_service(&mut self, owner: &Name, service: &SVCB) {
+        for (_, value) in &service.svc_params {
+            match value {
+                SvcParamValue::Ipv4Hint(hints) => self.addresses.extend(hints.0.iter().map(|to| IpAddr::V4(to.0))),
+                SvcParamValue::Ipv6Hint(hints) => self.addresses.extend(hints.0.iter().map(|to| IpAddr::V6(to.0))),
+                _ => {}
+            }
+        }
+
+        // The root stands for the record's own name.
+        if service.target_name.is_root() {
+            self.servers.push(owner.clone());
+        } else if self.targets.len() < MAX_CHAIN {
+            self.targets.push(name_text(&service.target_name));
+            self.servers.push(service.target_name.clone());
+        }
+    }
+}
+
+impl UpstreamResponse {
+    fn is_final(&self) -> bool {
+        matches!(self.code, ResponseCode::NoError | ResponseCode::NXDomain)
+    }
+
+    /// Follows the aliases from the queried name, and then from each server. Returns `None` if the response has no
+    /// readable answers.
+    pub(super) fn answered(&self) -> Option<Answered> {
+        let message = Message::from_vec(&self.bytes).ok()?;
+        if self.code != ResponseCode::NoError || message.answers.is_empty() {
+            return None;
+        }
+
+        let chain = AliasChain::follow(&message.answers, message.queries.first()?.name());
+        let servers = chain.servers.iter().take(MAX_SERVERS);
+        let chains = servers.map(|server| (name_text(server), AliasChain::follow(&message.additionals, server)));
+
+        let of_servers = chains.filter(|(_, chain)| !chain.addresses.is_empty()).collect();
+        Some(Answered { chain, of_servers })
+    }
+
+    /// Returns the bytes with the id, the spelling and the cookie of the client's query.
     pub(super) fn for_client(mut self, query: &[u8]) -> Option<Vec<u8>> {
         let question = question(query)?;
         self.bytes[..2].copy_from_slice(&query[..2]);
         self.bytes.get_mut(HEADER_BYTES..HEADER_BYTES + question.len())?.copy_from_slice(question);
+        cookie::add(&mut self.bytes, cookie::expected(query));
         Some(self.bytes)
     }
 }

@@ -1,5 +1,5 @@
-//! Listeners for the caught queries of one container. Each message without an answer in the view goes unchanged to the
-//! server that the client has called, from a socket in the container. Egress rules take precedence.
+//! Listeners for the caught queries of one container. Each message without an answer in the view goes to the server that
+//! the client has called, from a socket in the container. Egress rules take precedence.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -27,12 +27,12 @@ use crate::features::dns::answer::{
 use crate::features::dns::counts::{AnswerKind, Counts};
 use crate::features::dns::forwarder::QUERY_TIMEOUT;
 use crate::features::dns::lookup::Lookups;
-use crate::features::dns::redirect_error;
 use crate::features::dns::restricted::{OutsideNames, OutsideQuery};
 use crate::features::dns::server::{Connection, NameServer, Received, serve_tcp, serve_udp};
 use crate::features::dns::transport::{
     IDLE_TIMEOUT, Relays, UPSTREAM_SOCKETS, exchange, host_socket, receive_datagram, send_datagram, write,
 };
+use crate::features::dns::{cookie, redirect_error};
 use crate::kernel::{Catch, CatchListener, CatchSockets, KernelError};
 use crate::periodic::changed;
 
@@ -313,7 +313,7 @@ impl NameServer for CaughtDns {
         }
 
         let own = self.clone();
-        let message = message.to_vec();
+        let message = cookie::without_request(message).into_owned();
         if self.lookups.rights().is_some() {
             // Outside the task, so that a flood of one container occupies only one thread.
             let called = self.called(Protocol::Udp, client).await;
@@ -348,7 +348,8 @@ impl NameServer for CaughtDns {
         }
 
         if is_of_stub {
-            return Ok(match self.forward_by_tcp(&mut connection.upstream, message, client).await {
+            let query = cookie::without_request(message);
+            return Ok(match self.forward_by_tcp(&mut connection.upstream, &query, client).await {
                 Ok(bytes) => Reaction::Answer(bytes, AnswerKind::PassedOn),
                 Err(_) => self.unsent(message, Protocol::Tcp, client).await,
             });

@@ -1,8 +1,8 @@
 //! Tests of fresh queries and their responses.
 
+use hickory_proto::rr::RecordType;
 use hickory_proto::rr::rdata::opt::EdnsOption;
-use hickory_proto::rr::rdata::{CNAME, TXT};
-use hickory_proto::rr::{Record, RecordType};
+use hickory_proto::rr::rdata::{CNAME, SRV, TXT};
 use socket2::Type;
 use tokio::net::UdpSocket;
 
@@ -43,10 +43,10 @@ fn a_fresh_query_has_no_other_data_of_the_client() {
     let mut edns = Edns::new();
     let mut plain = query();
     plain.queries[0].set_name(name("www.test."));
-    plain.set_edns(edns.set_max_payload(UNFRAGMENTED_BYTES).clone());
+    plain.set_edns(edns.set_max_payload(1400).clone());
 
     let mut stuffed = query();
-    edns.set_max_payload(1400).options_mut().insert(EdnsOption::Unknown(65_001, b"secret".to_vec()));
+    edns.options_mut().insert(EdnsOption::Unknown(65_001, b"secret".to_vec()));
     stuffed.set_edns(edns);
     stuffed.add_additional(Record::from_rdata(name("secret."), 1, RData::TXT(TXT::new(vec!["secret".to_owned()]))));
 
@@ -55,15 +55,40 @@ fn a_fresh_query_has_no_other_data_of_the_client() {
 
 #[test]
 fn only_the_addresses_at_the_end_of_the_chain_count() {
-    let chain = |records: &[(&str, &str)]| fresh(&query()).accept(response(records)).unwrap().chain();
+    let chain = |records: &[(&str, &str)]| fresh(&query()).accept(response(records)).unwrap().answered();
 
-    let found = chain(&[("b.", "192.0.2.1"), ("other.", "192.0.2.2"), ("A.", "b."), ("www.test.", "a.")]).unwrap();
+    let found =
+        chain(&[("b.", "192.0.2.1"), ("other.", "192.0.2.2"), ("A.", "b."), ("www.test.", "a.")]).unwrap().chain;
     assert_eq!(found.targets, ["a", "b"]);
     assert_eq!(found.addresses, [IpAddr::from([192, 0, 2, 1])]);
     assert_eq!(found.ttl, Duration::from_secs(60));
 
-    assert_eq!(chain(&[("www.test.", "a."), ("a.", "www.test.")]).unwrap().targets.len(), MAX_CHAIN);
+    assert_eq!(chain(&[("www.test.", "a."), ("a.", "www.test.")]).unwrap().chain.targets.len(), MAX_CHAIN);
     assert_eq!(chain(&[]), None);
+}
+
+#[test]
+fn a_fresh_query_offers_the_size_of_the_client() {
+    for (offered, expected) in [(100, 512), (1024, 1024), (1200, 1200), (1452, 1452), (8192, 4096)] {
+        let mut query = query();
+        query.set_edns(Edns::new().set_max_payload(offered).clone());
+        assert_eq!(Message::from_vec(&fresh(&query).bytes).unwrap().edns.unwrap().max_payload(), expected);
+    }
+}
+
+#[test]
+fn only_the_additional_addresses_of_the_answers_servers_count() {
+    let address = IpAddr::from([192, 0, 2, 1]);
+    let mut message = Message::from_vec(&response(&[])).unwrap();
+    for (owner, target) in [("www.test.", "A."), ("other.", "b.")] {
+        message.add_answer(Record::from_rdata(name(owner), 60, RData::SRV(SRV::new(0, 1, 443, name(target)))));
+    }
+    message.add_additionals(["a.", "b.", "c."].map(|owner| Record::from_rdata(name(owner), 60, address.into())));
+
+    let found = fresh(&query()).accept(message.to_vec().unwrap()).unwrap().answered().unwrap();
+    assert!(found.chain.addresses.is_empty() && found.chain.targets.is_empty());
+    assert_eq!(Vec::from_iter(found.of_servers.keys()), ["a"]);
+    assert_eq!(found.of_servers["a"].addresses, [address]);
 }
 
 #[test]
@@ -132,7 +157,8 @@ fn fuzz_dns_response() {
 
     pontoon_fuzz::run(&samples, |bytes| {
         let Some(response) = fresh.accept(bytes.to_vec()) else { return };
-        if let Some(chain) = response.chain() {
+        // The hints of a service are no records of their own.
+        if let Some(Answered { chain, .. }) = response.answered().filter(|found| found.chain.servers.is_empty()) {
             let answers = Message::from_vec(bytes).unwrap().answers;
             let last = chain.targets.last().map_or("www.test", String::as_str);
             let own = answers.iter().filter(|record| name_text(&record.name) == last);
