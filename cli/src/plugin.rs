@@ -98,7 +98,11 @@ fn answer_cni(call: Call) -> Result<Option<String>, CniError> {
     match call {
         Call::Version(output) => return Ok(Some(output.to_string())),
         Call::Add(request, chain) => {
-            let started = ask(Patience::WhileStarting, async |client| client.start_container(*request).await)?;
+            let mut request = tonic::Request::new(*request);
+            for server in chain.name_servers().iter().filter_map(|server| server.parse().ok()) {
+                request.metadata_mut().append(pontoon_proto::NAME_SERVER, server);
+            }
+            let started = ask(Patience::WhileStarting, async |client| client.start_container(request).await)?;
             return Ok(Some(chain.output(&started).to_string()));
         }
         Call::Del(request) => daemon::stop(request)?,

@@ -4,10 +4,12 @@
 //! - `containerd`: reads containerd's records
 //! - `image`: finds the labels in the documents of an image
 //! - `inherited`: remembers these labels for a container's later starts
+//! - `names`: the chosen name servers and host entries
 
 mod containerd;
 mod image;
 mod inherited;
+mod names;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,6 +23,7 @@ use tokio::time::timeout;
 use tonic::Status;
 
 use self::containerd::{Container, Namespace};
+pub(crate) use self::names::add_servers;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::runtime::Described;
@@ -169,6 +172,7 @@ async fn limited<T>(request: impl Future<Output = Result<T, Status>>) -> Result<
 fn described(container: Container, image_labels: Option<&Labels>) -> Described {
     let spec: Value = container.spec.and_then(|spec| serde_json::from_slice(&spec.value).ok()).unwrap_or_default();
     let mut record = ContainerRecord::new(container.labels, container.image, image_labels);
+    names::add_options(&mut record, &spec["annotations"]);
 
     let is_own = |key: &str| !record.inherited.iter().any(|inherited| inherited == key);
     let labelled_name = record.labels.get(NERDCTL_NAME).filter(|_| is_own(NERDCTL_NAME)).cloned();

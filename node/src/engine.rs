@@ -71,7 +71,7 @@ pub(crate) struct EngineFacts {
 /// The facts in Docker's files that a container needs before its start. The methods take a container's id, and block.
 pub(crate) trait EngineFiles: Debug + Send + Sync {
     /// Returns the servers from the option `--dns` of the container, or else of the engine; `None` if unreadable.
-    fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>>;
+    fn name_servers(&self, container: &str) -> Option<Vec<String>>;
 
     /// Returns the values of the container's option `--add-host`; `None` if unreadable.
     fn extra_hosts(&self, container: &str) -> Option<Vec<String>>;

@@ -6,6 +6,7 @@
 //! - `files`: gives podman the cluster's networks
 //! - `creation`: `podman network create`
 //! - `labels`: the labels of a starting container
+//! - `settings`: the name servers in containers.conf
 //! - `client`: podman's API
 //!
 //! Podman holds the container's lock and the lock of all networks while it calls the plugin. A handler of such a call
@@ -17,6 +18,7 @@ mod files;
 mod labels;
 mod repair;
 mod revive;
+mod settings;
 mod watcher;
 
 use std::path::Path;
@@ -26,6 +28,7 @@ use pontoon_rules::diagnosis::doctor::PodmanSurvey;
 use pontoon_store::model::container::Health;
 
 pub(crate) use self::creation::create_network;
+pub(crate) use self::settings::configured_servers;
 pub(crate) use self::watcher::rows;
 use crate::daemon::Daemon;
 use crate::member::Member;

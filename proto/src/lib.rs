@@ -121,6 +121,9 @@ pub const IF_MISSING: &str = "pontoon-if-missing";
 /// Key in the metadata of the answer to such a request, if the object was as requested.
 pub const UNCHANGED: &str = "pontoon-unchanged";
 
+/// Key in the metadata of `StartContainer`, once for each name server that the engine gives to the container.
+pub const NAME_SERVER: &str = "pontoon-name-server";
+
 /// Start of a plugin's error that can end without a user. Engines keep only the text of an error.
 #[doc(hidden)]
 pub const UNANSWERED: &str = "Pontoon cannot answer now: ";

@@ -7,6 +7,7 @@ mod implied;
 mod jobs;
 mod lapses;
 mod model;
+mod name_servers;
 mod names;
 mod seeded;
 mod site;

@@ -2,11 +2,13 @@
 //!
 //! - `add`: the settings of a new interface
 //! - `args`: `CNI_ARGS`, and the names of a container
+//! - `dns`: the settings for resolv.conf
 //! - `error`: errors and their codes
 //! - `result`: the output of ADD, and its comparison at CHECK
 
 mod add;
 mod args;
+mod dns;
 mod error;
 mod result;
 

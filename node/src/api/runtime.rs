@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use pontoon_proto::v1;
 use pontoon_proto::v1::runtime_service_server::RuntimeService;
+use pontoon_proto::{NAME_SERVER, v1};
 use pontoon_rules::containers::engine_ports::EnginePorts;
 use pontoon_rules::containers::labels::keys::PREFIX;
 use pontoon_rules::containers::labels::meaning::check_labels;
@@ -45,7 +45,11 @@ impl RuntimeService for Runtimes {
         let daemon = self.0.clone();
         let member = self.member().await?;
 
-        let answer = run_to_completion(async move { start(&daemon, &member, request.into_inner()).await }).await;
+        let servers = request.metadata().get_all(NAME_SERVER).into_iter().filter_map(|value| value.to_str().ok());
+        let servers = servers.map(str::to_owned).collect();
+
+        let answer =
+            run_to_completion(async move { start(&daemon, &member, request.into_inner(), servers).await }).await;
         if answer.as_ref().is_err_and(DaemonError::is_unanswered) {
             self.0.engine.quorum.record_refusal();
         }
@@ -118,6 +122,7 @@ async fn start(
     daemon: &Daemon,
     member: &Member,
     request: v1::StartContainerRequest,
+    name_servers: Vec<String>,
 ) -> Result<v1::StartContainerResponse, DaemonError> {
     let interface = parse_interface(request.interface)?;
     let _turn = interface.take_turn(member).await;
@@ -138,6 +143,9 @@ async fn start(
 
     check_labels(&member.replica(), &name, &own_labels(&request.labels))?;
     described.record.add_labels(request.labels);
+    if runtime == Runtime::Cni {
+        cni::add_servers(member, &id, network.id, &mut described.record, name_servers);
+    }
 
     let names = ContainerNames { id, name, aliases };
     let new = NewContainer {

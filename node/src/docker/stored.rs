@@ -114,7 +114,7 @@ impl StoredEngine {
     }
 
     /// Returns the engine's own name servers. The engine takes them from its arguments or from its file, never from both.
-    fn default_servers(&self) -> Vec<IpAddr> {
+    fn default_servers(&self) -> Vec<String> {
         let process = self.process();
         let arguments = fs::read_to_string(format!("/proc/{process}/cmdline")).unwrap_or_default();
         let path = option_values(&arguments, "--config-file").pop().unwrap_or(DEFAULT_CONFIG);
@@ -122,13 +122,13 @@ impl StoredEngine {
         let config = read_json(format!("/proc/{process}/{start}/{path}")).or_else(|| read_json(path));
 
         let given = option_values(&arguments, "--dns").into_iter().flat_map(|list| list.split(','));
-        given.filter_map(|text| text.parse().ok()).chain(addresses_in(&config.unwrap_or_default()["dns"])).collect()
+        given.map(str::to_owned).chain(texts_in(&config.unwrap_or_default()["dns"])).collect()
     }
 }
 
 impl EngineFiles for StoredEngine {
-    fn name_servers(&self, container: &str) -> Option<Vec<IpAddr>> {
-        let own = addresses_in(&self.container_file(container, "hostconfig.json")?["Dns"]);
+    fn name_servers(&self, container: &str) -> Option<Vec<String>> {
+        let own = texts_in(&self.container_file(container, "hostconfig.json")?["Dns"]);
         Some(if own.is_empty() { self.default_servers() } else { own })
     }
 
@@ -158,11 +158,25 @@ impl EngineFiles for StoredEngine {
 }
 
 fn read_json(path: impl AsRef<Path>) -> Option<Value> {
-    serde_json::from_slice(&fs::read(path).ok()?).ok()
+    parse_json(&fs::read(path).ok()?)
 }
 
-fn addresses_in(list: &Value) -> Vec<IpAddr> {
-    list.as_array().into_iter().flatten().filter_map(|text| text.as_str()?.parse().ok()).collect()
+/// Parses a file as the engine does. Editors of Windows write a byte order mark, which also tells the encoding.
+fn parse_json(bytes: &[u8]) -> Option<Value> {
+    let of_utf16 = |rest: &[u8], unit: fn([u8; 2]) -> u16| {
+        let units = Vec::from_iter(rest.as_chunks().0.iter().copied().map(unit));
+        serde_json::from_str(&String::from_utf16_lossy(&units)).ok()
+    };
+
+    match bytes {
+        [0xff, 0xfe, rest @ ..] => of_utf16(rest, u16::from_le_bytes),
+        [0xfe, 0xff, rest @ ..] => of_utf16(rest, u16::from_be_bytes),
+        [0xef, 0xbb, 0xbf, rest @ ..] | rest => serde_json::from_slice(rest).ok(),
+    }
+}
+
+fn texts_in(list: &Value) -> Vec<String> {
+    list.as_array().into_iter().flatten().filter_map(Value::as_str).map(str::to_owned).collect()
 }
 
 /// Returns the values of an option. A zero byte ends each argument.
@@ -268,6 +282,16 @@ mod tests {
         assert_eq!(find_gateway_interface(database.as_bytes(), "bb00").unwrap().src_name, "gateway_bb00");
         for length in 0..database.len() {
             assert_eq!(find_gateway_interface(&database.as_bytes()[..length], "bb00"), None);
+        }
+    }
+
+    #[test]
+    fn a_byte_order_mark_tells_the_encoding_of_a_file() {
+        let text = "\u{feff}{\"dns\": [\"192.0.2.1\"]}";
+        let utf16 = |bytes: fn(u16) -> [u8; 2]| Vec::from_iter(text.encode_utf16().flat_map(bytes));
+
+        for bytes in [text.into(), utf16(u16::to_le_bytes), utf16(u16::to_be_bytes)] {
+            assert_eq!(texts_in(&parse_json(&bytes).unwrap()["dns"]), ["192.0.2.1"]);
         }
     }
 

@@ -15,6 +15,7 @@
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `restricted`: outside names of a container under egress rules
 //! - `servers`, `upstream`: the name servers of such a container, and the queries to them
+//! - `own_servers`: warns if such a container wants another name server
 //! - `extra_hosts`: the option `--add-host` of such a container
 //! - `seals`: keeps the queries of such a container from Docker's resolver
 //! - `rounds`: lets the start of a container wait for its names
@@ -32,6 +33,7 @@ pub(crate) mod extra_hosts;
 mod forwarder;
 pub(crate) mod host;
 mod lookup;
+mod own_servers;
 mod restricted;
 mod rounds;
 mod seals;
@@ -51,6 +53,8 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use parking_lot::Mutex;
+use pontoon_rules::diagnosis::verdict::Reach;
+use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::features::dns::restricted::enforcing;
 use pontoon_rules::features::dns::{OwnFacts, namespaces};
 use pontoon_rules::features::egress::rights::mode_of;
@@ -76,7 +80,7 @@ use crate::engine::{EngineFacts, EngineFiles};
 use crate::error::{DaemonError, ErrorKind};
 use crate::features::egress::Egress;
 use crate::kernel::{KernelError, Program, Redirection, ResolverAccess, Seal};
-use crate::member::feature::{Feature, Start};
+use crate::member::feature::{Concern, Feature, Start};
 use crate::member::tasks::Tasks;
 use crate::member::{Member, RECOVERY_TIMEOUT};
 use crate::periodic::changed;
@@ -117,6 +121,7 @@ pub(crate) struct Dns {
     recent_until: watch::Sender<Option<Instant>>,
     catches: caught::Catches,
     extra_hosts: extra_hosts::ExtraHosts,
+    own_servers: own_servers::OwnServers,
     /// Rounds of [`run`].
     rounds: Rounds,
     /// Reasons why Docker's resolver is open despite enforced egress rules.
@@ -163,6 +168,15 @@ impl Feature for Dns {
         Ok(())
     }
 
+    fn warnings(&self, member: &Member, reach: &Reach<'_>, concern: Concern) -> Vec<Warning> {
+        if concern == Concern::Cluster {
+            return Vec::new();
+        }
+
+        let notices = self.own_servers.notices(member, reach.place.state, &self.egress);
+        notices.into_iter().map(|notice| Code::OwnNameServer.of_notice(notice)).collect()
+    }
+
     async fn leave(self: Arc<Self>) -> Vec<String> {
         if self.has_docker {
             give_back_unsealed();
@@ -182,6 +196,7 @@ impl Dns {
             recent_until: watch::Sender::default(),
             catches: caught::Catches::default(),
             extra_hosts: extra_hosts::ExtraHosts::default(),
+            own_servers: own_servers::OwnServers::default(),
             rounds: Rounds::default(),
             unsealed: Mutex::default(),
         }
@@ -494,7 +509,7 @@ impl ServedContainers {
     /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
     fn follow(&mut self) {
         let has_changed = self.update_wanted();
-        self.seals.follow(&self.member, &self.clients);
+        self.seals.follow(&self.member, &self.clients, &self.names);
 
         // A check can have ended the service of a namespace that is still wanted.
         if !has_changed && self.wanted.len() == self.containers.len() + self.missing.len() {

@@ -128,8 +128,8 @@ fn check_supported(config: &Config, runtime: &RuntimeConfig) -> Result<(), CniEr
             "remove the key from the CNI file; a network gets its settings from pontoon network create",
         );
     }
-    if let Some(setting) = runtime.others.iter().find(|(_, value)| !is_empty(value)) {
-        return refuse(setting, "keep only the capabilities portMappings, ips, mac and aliases in the CNI file");
+    if let Some(setting) = runtime.others.iter().find(|(key, value)| *key != super::dns::KEY && !is_empty(value)) {
+        return refuse(setting, "keep only the capabilities portMappings, ips, mac, aliases and dns in the CNI file");
     }
     Ok(())
 }

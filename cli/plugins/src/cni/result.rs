@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use super::error::{CniError, ErrorCode};
-use super::{Config, NEWEST_VERSION};
+use super::{Config, NEWEST_VERSION, dns};
 use crate::nullable;
 
 /// The result of the earlier plugins in a CNI file, and the place of Pontoon's interface.
@@ -35,12 +35,16 @@ impl Chain {
         let mut result: ChainResult = config.get("prevResult")?;
         result.others.insert("cniVersion".to_owned(), version.as_str().into());
 
-        // The engine writes resolv.conf, and takes the file's settings from the result.
-        let dns: Map<String, Value> = config.get("dns")?;
-        if !dns.is_empty() {
-            result.others.insert("dns".to_owned(), dns.into());
+        let settings = dns::settings(config)?;
+        if !settings.is_empty() {
+            result.others.insert(dns::KEY.to_owned(), settings.into());
         }
         Ok(Self { version, ifname: ifname.to_owned(), netns: netns.to_owned(), result })
+    }
+
+    /// Returns the name servers in the output of ADD.
+    pub fn name_servers(&self) -> Vec<String> {
+        self.result.others.get(dns::KEY).map(dns::servers).unwrap_or_default()
     }
 
     /// Returns the output of ADD. The output omits the egress interface, or Nomad could announce the wrong address.

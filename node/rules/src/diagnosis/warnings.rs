@@ -111,6 +111,7 @@ codes! {
     Uncoded = "uncoded": "A node of an earlier release warns",
     SharedName = "shared_name": "One name leads to several databases",
     TwoInterfaces = "two_interfaces": "A container lacks the option one-interface",
+    OwnNameServer = "own_name_server": "Egress rules do not use a container's name server",
 }
 
 impl Code {

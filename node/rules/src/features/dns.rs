@@ -1,6 +1,8 @@
 //! Names of containers on the networks of a client, and the addresses behind the names.
 
 mod caught;
+#[doc(hidden)]
+pub mod own_servers;
 mod rank;
 #[doc(hidden)]
 pub mod restricted;

@@ -7,7 +7,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use pontoon_rules::containers::runtime::ContainerRecord;
 use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::owner::Runtime;
 use pontoon_store::model::policy::PolicyMode;
 use tokio::task::spawn_blocking;
 
@@ -85,7 +87,8 @@ async fn entries_of(names: &Dns, member: &Member, endpoint: &Endpoint) -> Option
         let id = id.clone();
         spawn_blocking(move || files.extra_hosts(&id)).await.ok()??
     } else {
-        member.containers.records.all().get(id).filter(|record| record.is_inspected)?.extra_hosts.clone()
+        let is_final = |record: &&Arc<ContainerRecord>| record.is_inspected || endpoint.runtime == Some(Runtime::Cni);
+        member.containers.records.all().get(id).filter(is_final)?.extra_hosts.clone()
     };
 
     let entries = Arc::new(parse(&options));

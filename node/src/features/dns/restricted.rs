@@ -6,7 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, Name};
-use pontoon_rules::features::dns::restricted::{UpstreamServer, servers};
+use pontoon_rules::features::dns::restricted::servers;
 use pontoon_rules::features::egress::rights::{Destination, Rights};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::policy::{PolicyMode, Target};
@@ -17,8 +17,8 @@ use super::answer::{Query, Reaction, Transport, refusal, server_failure};
 use super::client;
 use super::counts::AnswerKind;
 use super::lookup::Lookups;
-use super::servers::{HOST_FILE, chosen, is_of_host, servers_in};
-use super::transport::{DNS_PORT, UPSTREAM_SOCKETS, host_socket};
+use super::servers::{HOST_FILE, addresses, chosen, is_of_host, only_forwards, provisional, servers_in};
+use super::transport::{UPSTREAM_SOCKETS, host_socket};
 use super::upstream::{AliasChain, Answered, FreshQuery, NEXT_SERVER_DELAY, UpstreamResponse, first_final, name_text};
 use crate::error::DaemonError;
 use crate::features::egress::drops;
@@ -51,7 +51,15 @@ pub(super) struct OutsideNames {
     lookups: Arc<Lookups>,
     open_inside: OpenInside,
     /// Servers that the user has chosen. They stay while the container runs.
-    chosen: OnceLock<Vec<IpAddr>>,
+    chosen: OnceLock<Vec<SocketAddr>>,
+}
+
+/// A name server to ask.
+#[derive(Clone, Copy)]
+struct AskedServer {
+    address: SocketAddr,
+    /// True if the server is on a network of the container.
+    is_inside: bool,
 }
 
 impl OutsideNames {
@@ -145,7 +153,7 @@ impl OutsideNames {
     }
 
     /// Returns the servers to ask. In an audit, there are none if other servers would answer without the audit.
-    async fn servers(&self, called: Option<IpAddr>, is_enforced: bool) -> Vec<UpstreamServer> {
+    async fn servers(&self, called: Option<IpAddr>, is_enforced: bool) -> Vec<AskedServer> {
         // Podman describes a container after its start. A call to a server of the host need not wait for that.
         if self.chosen.get().is_none()
             && let Some(servers) = chosen(&self.lookups, !called.is_some_and(is_of_host)).await
@@ -153,22 +161,58 @@ impl OutsideNames {
             self.chosen.get_or_init(|| servers);
         }
 
-        let chosen = self.chosen.get().map_or(&[][..], Vec::as_slice);
-        let is_usual = |called| if chosen.is_empty() { is_of_host(called) } else { chosen.contains(&called) };
-        if !is_enforced && (!called.is_none_or(is_usual) || chosen.iter().any(IpAddr::is_loopback)) {
+        let chosen = match self.chosen.get() {
+            Some(servers) => servers.clone(),
+            None => provisional(&self.lookups).await,
+        };
+        let listed = addresses(&chosen);
+        let is_usual = |called: &IpAddr| if listed.is_empty() { is_of_host(*called) } else { listed.contains(called) };
+        let unusual = called.filter(|called| !is_usual(called)).or(listed.iter().copied().find(IpAddr::is_loopback));
+        if !is_enforced && unusual.is_some() {
             return Vec::new();
         }
 
+        let usable = self.usable(&chosen);
+        self.note_replacement(called, unusual, &usable);
+        usable
+    }
+
+    /// Returns the servers that the container may use: the chosen ones, or else the host's.
+    fn usable(&self, chosen: &[SocketAddr]) -> Vec<AskedServer> {
         // The file is small and cached, so a thread would cost more than the read.
         let of_host = servers_in(HOST_FILE).unwrap_or_default();
-        self.lookups.with_endpoints(|view, own| servers(view, own, chosen, &of_host))
+        let usable =
+            self.lookups.with_endpoints(|view, own| servers(view, own, &addresses(chosen), &addresses(&of_host)));
+
+        // The rules know no zones.
+        let with_zone = |address: &SocketAddr| {
+            let server = usable.iter().find(|server| server.address == address.ip())?;
+            Some(AskedServer { address: *address, is_inside: server.is_inside })
+        };
+        let listed = if chosen.is_empty() { &of_host } else { chosen };
+        listed.iter().filter_map(with_zone).take(usable.len()).collect()
+    }
+
+    /// Tells the status whether the query goes to other servers than the container wants.
+    fn note_replacement(&self, called: Option<IpAddr>, unusual: Option<IpAddr>, asked: &[AskedServer]) {
+        let own_servers = &self.lookups.names.own_servers;
+        let replaced = unusual.filter(|server| !only_forwards(*server));
+
+        self.lookups.with_endpoints(|_, own| match (own.first(), replaced) {
+            (Some(endpoint), Some(replaced)) => {
+                own_servers.note_replaced(endpoint, replaced, asked.iter().map(|server| server.address.ip()).collect());
+            }
+            // Podman may have told the container's servers only after its first query.
+            (Some(endpoint), None) => own_servers.note_asked(endpoint, called),
+            (None, _) => {}
+        });
     }
 
     async fn ask_all(
         &self,
         query: &Query,
         transport: Transport,
-        servers: Vec<UpstreamServer>,
+        servers: Vec<AskedServer>,
     ) -> Option<UpstreamResponse> {
         let fresh = FreshQuery::new(query, transport)?;
         let kind = if transport == Transport::Udp { Type::DGRAM } else { Type::STREAM };
@@ -177,9 +221,9 @@ impl OutsideNames {
         first_final(attempts, NEXT_SERVER_DELAY).await
     }
 
-    async fn ask(&self, query: &FreshQuery, kind: Type, server: UpstreamServer) -> io::Result<UpstreamResponse> {
+    async fn ask(&self, query: &FreshQuery, kind: Type, server: AskedServer) -> io::Result<UpstreamResponse> {
         let _permit = UPSTREAM_SOCKETS.try_acquire().map_err(io::Error::other)?;
-        let address = SocketAddr::new(server.address, DNS_PORT);
+        let address = server.address;
         if !server.is_inside {
             return query.ask(host_socket(address, kind)?, address).await;
         }

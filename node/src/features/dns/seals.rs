@@ -41,7 +41,7 @@ pub(super) struct Seals {
 
 impl Seals {
     /// Follows the view, and lifts the unwanted seals. `clients`: the endpoints with their namespaces, sorted.
-    pub(super) fn follow(&mut self, member: &Member, clients: &[(EndpointId, String)]) {
+    pub(super) fn follow(&mut self, member: &Member, clients: &[(EndpointId, String)], names: &Dns) {
         // During a rejoin, the view lacks running containers.
         let is_rejoining = member.local_endpoints.is_rejoining.load(Ordering::Relaxed);
         let (view, ended) = member.view_with_ended();
@@ -59,6 +59,7 @@ impl Seals {
             }
         }
         drop((view, ended));
+        names.own_servers.set_enforced(&self.wanted);
 
         let wanted: BTreeSet<_> = self.wanted.values().collect();
         self.present

@@ -6,7 +6,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 /// Folder in which netavark describes each bridge to aardvark-dns.
 pub const AARDVARK_FOLDER: &str = "/run/containers/networks/aardvark-dns";
 
-/// Google's servers, which podman gives to a container if the host has only servers on loopback.
+/// Google's servers, which podman gives to a container if the host has only servers that the container cannot reach.
 const PUBLIC: [IpAddr; 4] = [
     IpAddr::V4(Ipv4Addr::new(8, 8, 8, 8)),
     IpAddr::V4(Ipv4Addr::new(8, 8, 4, 4)),
@@ -36,7 +36,10 @@ impl NameServers {
     /// Returns the host's server that takes the place of a called server.
     pub fn in_place_of(&self, called: IpAddr) -> Option<IpAddr> {
         let has_none = called.is_loopback() && self.of_container.as_ref().is_some_and(Vec::is_empty);
-        let is_private = |server: &IpAddr| server.is_loopback() && *server != RESOLVED;
+        let is_private = |server: &IpAddr| match server {
+            IpAddr::V4(_) => server.is_loopback() && *server != RESOLVED,
+            IpAddr::V6(server) => server.is_loopback() || server.is_unicast_link_local(),
+        };
         let has_public = PUBLIC.contains(&called) && self.of_host.iter().all(is_private);
 
         self.of_host.first().copied().filter(|_| !self.are_chosen && (has_none || has_public))
@@ -58,6 +61,13 @@ impl BridgeFile {
     pub fn is_internal_with(&self, server: IpAddr) -> bool {
         let servers = self.text.split_whitespace().next().unwrap_or_default();
         self.name.ends_with("%int") && servers.split(',').any(|own| own.parse() == Ok(server))
+    }
+
+    /// Returns whether the bridge has this name server, and no servers of `podman network create --dns` behind it.
+    #[doc(hidden)]
+    pub fn only_forwards_at(&self, server: IpAddr) -> bool {
+        let line = self.text.lines().next().unwrap_or_default().trim();
+        !line.contains(' ') && line.split(',').any(|own| own.parse() == Ok(server))
     }
 
     /// Returns the addresses of a name, if the container with the id `client` is on the bridge.
@@ -95,6 +105,7 @@ mod tests {
         for (called, host, of_container, are_chosen, is_replaced) in [
             ("8.8.8.8", "127.0.0.1", None, false, true),
             ("8.8.8.8", "127.0.0.1", None, true, false),
+            ("8.8.8.8", "fe80::1", None, false, true),
             ("8.8.8.8", "127.0.0.53", None, false, false),
             ("8.8.8.8", "192.0.2.1", None, false, false),
             ("192.0.2.2", "127.0.0.1", Some(vec![]), false, false),

@@ -1,19 +1,18 @@
 //! Stands in for aardvark-dns, the name server of podman's bridges.
 
-use std::fs;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 
 use hickory_proto::op::ResponseCode;
 use pontoon_proto::PODMAN_DOMAIN;
 use pontoon_rules::containers::runtime::ContainerRecord;
-use pontoon_rules::engine::podman::names::{AARDVARK_FOLDER, BridgeFile, NameServers, may_be_fallback};
+use pontoon_rules::engine::podman::names::{NameServers, may_be_fallback};
 use pontoon_store::model::owner::Runtime;
 use tokio::task::spawn_blocking;
 
 use crate::features::dns::answer::read;
 use crate::features::dns::lookup::Lookups;
-use crate::features::dns::servers::{HOST_FILE, servers_in};
+use crate::features::dns::servers::{HOST_FILE, addresses, bridges, of_podman, servers_in};
 
 /// A container of podman with a way out. Any other container gets no name server of the host.
 struct PodmanClient {
@@ -36,16 +35,13 @@ impl PodmanClient {
     }
 
     /// Returns the server that aardvark-dns would ask. Blocks.
-    fn outside_server(&self) -> Option<IpAddr> {
-        match self.record.name_servers.first() {
-            Some(chosen) => chosen.parse().ok(),
-            None => servers_in(HOST_FILE)?.first().copied(),
-        }
+    fn outside_server(&self) -> Option<SocketAddr> {
+        of_podman(&self.record).first().copied().or_else(|| servers_in(HOST_FILE)?.first().copied())
     }
 }
 
 /// Returns the server that takes the place of a called server. The daemon calls it from the host.
-pub(super) async fn host_server(lookups: &Lookups, called: IpAddr) -> Option<IpAddr> {
+pub(super) async fn host_server(lookups: &Lookups, called: IpAddr) -> Option<SocketAddr> {
     let client = PodmanClient::of(lookups)?;
     if client.gateways.contains(&called) {
         return spawn_blocking(move || client.outside_server()).await.ok()?;
@@ -54,17 +50,27 @@ pub(super) async fn host_server(lookups: &Lookups, called: IpAddr) -> Option<IpA
         return None;
     }
 
-    let read = move || NameServers {
-        of_host: servers_in(HOST_FILE).unwrap_or_default(),
-        of_container: servers_in(&client.record.resolv_conf),
-        are_chosen: !client.record.name_servers.is_empty(),
+    let find = move || {
+        let of_host = servers_in(HOST_FILE)?;
+        let servers = NameServers {
+            of_host: addresses(&of_host),
+            of_container: servers_in(&client.record.resolv_conf).as_deref().map(addresses),
+            are_chosen: !of_podman(&client.record).is_empty(),
+        };
+        let address = servers.in_place_of(called)?;
+        of_host.into_iter().find(|server| server.ip() == address)
     };
-    spawn_blocking(read).await.ok()?.in_place_of(called)
+    spawn_blocking(find).await.ok()?
 }
 
 /// Returns the server to ask after the denial of an outside name, if the denial comes from an internal bridge.
 /// aardvark-dns does not know that the container has a way out through Pontoon.
-pub(super) async fn after_denial(lookups: &Lookups, called: IpAddr, query: &[u8], response: &[u8]) -> Option<IpAddr> {
+pub(super) async fn after_denial(
+    lookups: &Lookups,
+    called: IpAddr,
+    query: &[u8],
+    response: &[u8],
+) -> Option<SocketAddr> {
     // RFC 1035, section 4.1.1.
     if response.get(3)? & 0x0f != ResponseCode::NXDomain.low() {
         return None;
@@ -85,11 +91,4 @@ pub(super) async fn on_bridges(lookups: &Lookups, name: &str) -> Option<Vec<IpAd
     let name = name.to_owned();
     let search = move || bridges().map(|bridge| bridge.addresses(&client, &name)).find(|found| !found.is_empty());
     spawn_blocking(search).await.ok()?
-}
-
-/// Reads the files of podman's bridges. Blocks.
-fn bridges() -> impl Iterator<Item = BridgeFile> {
-    fs::read_dir(AARDVARK_FOLDER).into_iter().flatten().flatten().filter_map(|file| {
-        Some(BridgeFile { name: file.file_name().into_string().ok()?, text: fs::read_to_string(file.path()).ok()? })
-    })
 }

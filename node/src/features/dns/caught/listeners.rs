@@ -196,9 +196,7 @@ impl CaughtDns {
     /// Returns the server for a client's queries, with a socket in the namespace that reaches the server.
     async fn upstream(&self, protocol: Protocol, client: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
         let (inside, called) = self.about_flow(protocol, client, Catch::upstream).await?;
-        let Some(of_host) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
-
-        let server = SocketAddr::new(of_host, called.port());
+        let Some(server) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
         Ok((host_socket(server, inside.r#type()?)?, server))
     }
 
@@ -239,8 +237,7 @@ impl CaughtDns {
             let called = sent.socket.peer_addr()?;
             let mut bytes = receive_datagram(&sent.socket).await?;
 
-            if let Some(outside) = after_denial(&self.lookups, called.ip(), &query, &bytes).await {
-                let server = SocketAddr::new(outside, called.port());
+            if let Some(server) = after_denial(&self.lookups, called.ip(), &query, &bytes).await {
                 bytes = receive_datagram(&send_datagram(host_socket(server, Type::DGRAM)?, server, &query)?).await?;
             }
             io::Result::Ok(Reaction::Answer(bytes, AnswerKind::PassedOn))
@@ -288,7 +285,7 @@ impl CaughtDns {
         let bytes = exchange(server, query).await?;
         let Some(outside) = after_denial(&self.lookups, called.ip(), query, &bytes).await else { return Ok(bytes) };
 
-        let mut outside = timeout(CONNECT_TIMEOUT, TcpStream::connect((outside, called.port()))).await??;
+        let mut outside = timeout(CONNECT_TIMEOUT, TcpStream::connect(outside)).await??;
         exchange(&mut outside, query).await
     }
 

@@ -1,0 +1,162 @@
+//! The sources of a restricted container's name servers. The chosen server answers [`ANSWERED`], and the host's [`PAY`].
+
+use std::fs;
+use std::net::{IpAddr, Ipv4Addr};
+
+use anyhow::{Context, Result, ensure};
+use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver};
+use pontoon_tests::lab::far_side::public;
+use pontoon_tests::lab::{
+    Cluster, Container, EngineKind, FarSide, IMAGE, LAN_INTERFACE, Netns, OUTSIDE, ROUTER, Software,
+};
+use pontoon_tests::refusal::fails_as;
+use serde_json::json;
+
+use super::{ENFORCE, REFUSED, SOON, create_network, start, tcp, udp, with_far_side};
+use crate::docker::on_site;
+use crate::runtimes::on_hosts;
+use crate::services::{items, mentions, shows};
+
+const NAME: &str = "pay.example.com";
+const PAY: IpAddr = public(10, false);
+const RULE: &str = "pay.example.com:443";
+/// Code of the warning.
+const CODE: &str = "own_name_server";
+
+/// Checks the answer for [`NAME`] after a call to a server, and that the answer has opened its address.
+fn opens(netns: &Netns, server: Ipv4Addr, expected: IpAddr) -> Result<()> {
+    let found = DnsClient::of_server(netns.clone(), server.into(), SOON)?.addresses(NAME)?;
+    ensure!(found == [expected], "{found:?} instead of {expected}");
+    tcp(netns, expected, 443).map(drop)
+}
+
+fn docker_opens_the_chosen_answer(cluster: &Cluster) -> Result<()> {
+    create_network(cluster, "shop", ENFORCE)?;
+    opens(&start(cluster.engine(0), "api", "--net shop", RULE)?, Ipv4Addr::new(127, 0, 0, 11), ANSWERED.into())
+}
+
+fn warns(cluster: &Cluster, host: usize, words: &[&str]) -> Result<()> {
+    shows(cluster, host, "status", |status| mentions(&status["problems"], &[&[CODE], words].concat()))
+}
+
+fn is_quiet(cluster: &Cluster, host: usize) -> Result<()> {
+    shows(cluster, host, "status", |status| !mentions(&status["problems"], &[CODE]))
+}
+
+#[test]
+fn a_daemon_json_with_a_byte_order_mark_chooses_the_servers_of_the_newest_engine() -> Result<()> {
+    let configure = |cluster: &mut Cluster, host: usize| {
+        let file = cluster.engine(host).log().with_file_name("daemon.json");
+        Ok(fs::write(file, format!("\u{feff}{}", json!({"dns": [ROUTER]})))?)
+    };
+
+    on_site(&[EngineKind::NEWEST], configure, |cluster| {
+        let _far = FarSide::start(cluster)?;
+        Resolver::start(cluster.router(), ROUTER.into())?;
+        docker_opens_the_chosen_answer(cluster)
+    })
+}
+
+#[test]
+fn a_link_local_server_of_the_host_answers() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        let links = serde_json::from_str(&cluster.router().run("ip", &["-json", "address"])?)?;
+        let lan = items(&links).find(|link| mentions(&link["addr_info"], &[&ROUTER.to_string()])).context("no LAN")?;
+        let own =
+            items(&lan["addr_info"]).find(|address| address["scope"] == "link").context("no link-local address")?;
+        Resolver::start(cluster.router(), "::".parse()?)?;
+
+        let server = format!("{}%{LAN_INTERFACE}", own["local"].as_str().unwrap_or_default());
+        fs::write(cluster.engine(0).namespaces().path("/run/lab/resolv.conf"), format!("nameserver {server}\n"))?;
+        docker_opens_the_chosen_answer(cluster)
+    })
+}
+
+#[test]
+fn the_cni_file_chooses_the_servers_and_the_status_names_a_replaced_one() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        Resolver::start(cluster.router(), ROUTER.into())?;
+        for network in ["shop", "second"] {
+            cluster.cli(0).run(&format!("network create {network} {ENFORCE}"))?;
+        }
+        let prepare = |name: &str| {
+            let netns = start(cluster.engine(0), name, "--net none", "")?;
+            let container = Container { name: name.to_owned(), netns, host: 0 };
+            let call = cluster.cni(&container, "shop").with_args(&format!("pontoon.allow-out={RULE}"));
+            anyhow::Ok((container.netns, call))
+        };
+
+        let (netns, mut call) = prepare("of-file")?;
+        call.config["dns"] = json!({"nameservers": [ROUTER]});
+        call.add()?;
+        call.config = json!({"cniVersion": "1.0.0", "name": "second", "type": "pontoon"});
+        call.env.insert("CNI_IFNAME", "eth1".to_owned());
+        call.add()?;
+        opens(&netns, ROUTER, ANSWERED.into())?;
+
+        let (netns, mut call) = prepare("of-engine")?;
+        call.config["dns"] = json!({"nameservers": [OUTSIDE], "domain": "lan"});
+        let result = call.with_runtime_config(json!({"dns": {"Servers": [ROUTER], "Searches": ["a"]}})).run("ADD")?;
+        ensure!(result["dns"] == json!({"nameservers": [ROUTER], "domain": "lan", "search": ["a"]}), "{result}");
+        opens(&netns, ROUTER, ANSWERED.into())?;
+
+        let (netns, call) = prepare("untold")?;
+        call.add()?;
+        opens(&netns, OUTSIDE, PAY)?;
+        is_quiet(cluster, 0)?;
+        opens(&netns, ROUTER, PAY)?;
+        warns(cluster, 0, &["untold", &ROUTER.to_string(), &OUTSIDE.to_string(), "nameservers"])?;
+
+        call.run("DEL")?;
+        is_quiet(cluster, 0)
+    })
+}
+
+#[test]
+fn the_status_names_a_container_of_docker_that_asks_a_server_itself() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        create_network(cluster, "shop", ENFORCE)?;
+        let engine = cluster.engine(0);
+
+        let refused = start(engine, "refused", "--net shop", RULE)?;
+        fails_as(udp(&refused, OUTSIDE.into(), 53), REFUSED)?;
+        warns(cluster, 0, &["container refused", &OUTSIDE.to_string(), "127.0.0.11"])?;
+
+        let api = start(engine, "api", "--net shop", &format!("{RULE};{OUTSIDE}:53/udp"))?;
+        fails_as(opens(&api, OUTSIDE, PAY), REFUSED)?;
+        warns(cluster, 0, &["container api", &OUTSIDE.to_string(), &PAY.to_string()])?;
+
+        engine.docker("rm --force refused api")?;
+        let api = start(engine, "api", &format!("--net shop --dns {OUTSIDE}"), &format!("{RULE};{OUTSIDE}:53/udp"))?;
+        is_quiet(cluster, 0)?;
+        opens(&api, Ipv4Addr::new(127, 0, 0, 11), PAY)
+    })
+}
+
+#[test]
+fn containers_conf_chooses_the_servers_of_podman_before_release() -> Result<()> {
+    on_hosts(1, &[Software::PODMAN], |cluster| {
+        let _far = FarSide::start(cluster)?;
+        Resolver::start(cluster.router(), ROUTER.into())?;
+        create_network(cluster, "shop", ENFORCE)?;
+        let podman = cluster.podman(1);
+
+        // The server of a bridge only forwards, so its replacement changes nothing.
+        podman.docker("network create --internal back")?;
+        start(podman, "beside", "--net shop --net back", RULE)?;
+        podman.exec("beside", &format!("nslookup -type=a {NAME}"))?;
+        is_quiet(cluster, 1)?;
+
+        let text = format!("[containers]\ndns_servers = [\"{ROUTER}\"]\n");
+        cluster.booted(1).write("/etc/containers/containers.conf.d/dns.conf", &text)?;
+        let job = format!("run --rm --net shop --label pontoon.allow-out={RULE} {IMAGE} nslookup -type=a {NAME}");
+        let shown = podman.docker(&job)?;
+        ensure!(shown.contains(&ANSWERED.to_string()), "{shown}");
+
+        let api = start(podman, "api", "--net shop", RULE)?;
+        opens(&api, ROUTER, ANSWERED.into())?;
+        is_quiet(cluster, 1)?;
+        opens(&api, OUTSIDE, ANSWERED.into())?;
+        warns(cluster, 1, &["container api", &format!("--dns {OUTSIDE}")])
+    })
+}
