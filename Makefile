@@ -4,7 +4,7 @@ SHELL := /bin/bash
 .SHELLFLAGS := -euo pipefail -c
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-sim-short test-upgrade test-engines test-packages test-kernels \
-  test-tunnels test-clients fuzz sim oracle application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
+  test-tunnels test-clients fuzz sim oracle resolvers application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
   check bench test-long test-callers bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
@@ -153,6 +153,14 @@ oracle: ## Compare the names of SEEDS=50 layouts from FIRST_SEED=1 on with those
 	@tests/setup.sh test
 	@tests/run.sh
 	@$(call SEEDED,engine::oracle::names_are_as_on_bridges)
+
+resolvers: SEEDS = 30
+resolvers: ENGINES = newest podman
+resolvers: ## Compare outside names with those on a bridge, for real clients and name servers, in each egress mode (SEEDS=30, FIRST_SEED and SEED as above; ENGINE=podman)
+	@$(CHECK_ENGINE)
+	@tests/setup.sh slow
+	@tests/run.sh
+	@$(call SEEDED,egress::resolvers::names_are_as_on_a_bridge)
 
 application: SEEDS = 30
 application: ENGINES += podman

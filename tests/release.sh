@@ -66,6 +66,9 @@ for engine in 20.10 26.1 newest; do
   once "oracle-$engine" oracle ENGINE="$engine" FIRST_SEED=$((RANDOM * 100))
   once "application-$engine" application ENGINE="$engine" FIRST_SEED=$((RANDOM * 100 + 1))
 done
+for engine in newest podman; do
+  once "resolvers-$engine" resolvers ENGINE="$engine" FIRST_SEED=$((RANDOM * 100))
+done
 once application-podman application ENGINE=podman SEEDS=12 FIRST_SEED=$((RANDOM * 6 + 1))
 once soak soak MINUTES=10
 once chaos chaos

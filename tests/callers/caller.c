@@ -3,6 +3,7 @@
 // A call has three arguments: the protocol with its family (tcp4, udp6, icmp4, ...), a name or an address, and a port.
 // The client sends "TEXT from SOURCE" once, and waits for the echo. The output has a line for each call: "unknown" for
 // a name that does not exist, or else the address with "answered", "refused", "silent" or another error.
+// The protocol "tcp*" calls each IPv4 address of the name, and lists the other addresses too, between commas.
 
 #include <arpa/inet.h>
 #include <errno.h>
@@ -50,6 +51,18 @@ static const char *outcome(int error) {
     return error ? strerror(error) : "answered";
 }
 
+static void call_each(const struct addrinfo *servers) {
+    for (const struct addrinfo *server = servers; server; server = server->ai_next) {
+        printf("%s", shown(server->ai_addr, server->ai_addrlen));
+        if (server->ai_family == AF_INET) {
+            int client = socket(AF_INET, SOCK_STREAM | SOCK_NONBLOCK, 0);
+            printf(" %s", outcome(client < 0 ? errno : exchange(client, server, 0)));
+            close(client);
+        }
+        putchar(server->ai_next ? ',' : '\n');
+    }
+}
+
 static void call(const char *protocol, const char *host, const char *port) {
     int family = strchr(protocol, '6') ? AF_INET6 : AF_INET;
     int type = strstr(protocol, "tcp") ? SOCK_STREAM : SOCK_DGRAM;
@@ -66,7 +79,9 @@ static void call(const char *protocol, const char *host, const char *port) {
 
     const struct addrinfo *server = servers;
     while (server && server->ai_family != family) server = server->ai_next;
-    if (server) {
+    if (strchr(protocol, '*')) {
+        call_each(servers);
+    } else if (server) {
         int client = socket(family, type | SOCK_NONBLOCK, is_ping ? icmp : 0);
         int error = client < 0 ? errno : exchange(client, server, is_ping);
         printf("%s %s\n", shown(server->ai_addr, server->ai_addrlen), outcome(error));

@@ -50,6 +50,15 @@ func call(protocol, host, port, text string, timeout time.Duration) string {
 		return outcome(err)
 	}
 
+	if protocol == "tcp*" {
+		for index, address := range addresses {
+			if !strings.Contains(address, ":") {
+				addresses[index] += " " + outcome(exchange("tcp4", net.JoinHostPort(address, port), text, timeout))
+			}
+		}
+		return strings.Join(addresses, ",")
+	}
+
 	for _, address := range addresses {
 		if strings.Contains(address, ":") == strings.HasSuffix(protocol, "6") {
 			return address + " " + outcome(exchange(protocol, net.JoinHostPort(address, port), text, timeout))

@@ -144,24 +144,33 @@ multicast() {
   unpack_all "$1" trixie keepalived avahi-utils
 }
 
+# BIND and HAProxy with all their libraries. As packages, both would start as services of this machine.
+name_programs() {
+  say "unpacking BIND and HAProxy into ${1%/*}, once"
+  unpack_all "$1" trixie bind9 haproxy
+}
+
 # Alertmanager with its C library, for containers. As a package, it would start as a service of this machine.
 alertmanager() {
   say "unpacking Alertmanager into ${1%/*}, once"
   unpack "$1" bookworm prometheus-alertmanager libc6
 }
 
-# The clients of tests/callers as static programs, with the resolvers of glibc, musl and Go. `$2` only tells entries of
-# the cache apart.
+# The clients of tests/callers as static programs, with the resolvers of glibc, musl, Go and c-ares. `$2` only tells
+# entries of the cache apart.
 callers() {
-  local usr=$1.unpacked/usr source=$root/tests/callers/caller musl
-  musl=$(uname -m)-linux-musl
-  say "building clients with glibc, musl and Go into ${1%/*}, once (half a minute)"
-  unpack "$1.unpacked" trixie musl-dev golang-1.24-go golang-1.24-src
+  local usr=$1.unpacked/usr source=$root/tests/callers/caller musl gnu
+  musl=$(uname -m)-linux-musl gnu=$(uname -m)-linux-gnu
+  say "building clients with glibc, musl, Go and c-ares into ${1%/*}, once (half a minute)"
+  unpack "$1.unpacked" trixie musl-dev libc-ares-dev libc6-dev golang-1.24-go golang-1.24-src
   mkdir "$1"
   # The linker warns that getaddrinfo needs shared libraries. Since glibc 2.34, DNS needs none.
   cc -static -o "$1/glibc" "$source.c" 2>"$usr/log" || die "cannot link a static program: $(cat "$usr/log")"
   cc -static -Wall -Werror -nostdinc -nostdlib -isystem "$usr/include/$musl" -o "$1/musl" \
     "$usr/lib/$musl"/crt{1,i}.o "$source.c" "$usr/lib/$musl"/{libc.a,crtn.o} -lgcc
+  # This c-ares needs the glibc of its own release.
+  cc -static -o "$1/ares" -idirafter "$usr/include" -B "$usr/lib/$gnu" -L "$usr/lib/$gnu" -Wl,--wrap=getaddrinfo,--wrap=freeaddrinfo \
+    "$source.c" "$root/tests/callers/ares.c" -lcares 2>"$usr/log" || die "cannot link with c-ares: $(cat "$usr/log")"
   env -i HOME="$1.unpacked" GOROOT="$usr/lib/go-1.24" CGO_ENABLED=0 "$usr/lib/go-1.24/bin/go" build -o "$1/go" "$source.go"
   rm -rf "$1.unpacked"
 }

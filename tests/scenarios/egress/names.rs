@@ -68,7 +68,7 @@ fn ask_as_forwarder(netns: &Netns, name: &str) -> Result<()> {
     Ok(socket.recv(&mut [0; 512]).map(drop)?)
 }
 
-fn address_of(engine: &Docker, container: &str, network: &str) -> Result<IpAddr> {
+pub(super) fn address_of(engine: &Docker, container: &str, network: &str) -> Result<IpAddr> {
     let inspected = engine.get(&format!("/containers/{container}/json"))?;
     Ok(inspected["NetworkSettings"]["Networks"][network]["IPAddress"].as_str().context("no address")?.parse()?)
 }

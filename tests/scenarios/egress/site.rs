@@ -10,6 +10,8 @@ use crate::runtimes::on_hosts;
 
 /// The programs of tests/callers, named after their resolvers.
 pub(super) const CALLERS: [&str; 3] = ["glibc", "musl", "go"];
+/// The further program with the resolver of c-ares.
+pub(super) const ARES: &str = "ares";
 
 /// Engine of the judged host.
 #[derive(Clone, Copy)]
@@ -27,7 +29,7 @@ impl Site {
             // An engine sees only the lab's folder of this machine.
             let folder = cluster.file("callers");
             fs::create_dir(&folder)?;
-            for caller in CALLERS {
+            for caller in CALLERS.into_iter().chain([ARES]) {
                 fs::copy(setup_path("callers").join(caller), folder.join(caller))
                     .context("run `tests/setup.sh slow` first")?;
             }
