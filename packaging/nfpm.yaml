@@ -29,6 +29,7 @@ contents:
     dst: /usr/share/zsh/vendor-completions/_pontoon
     expand: true
     packager: deb
+  - { src: packaging/needrestart.conf, dst: /etc/needrestart/conf.d/pontoon.conf, type: config|noreplace, packager: deb }
   - { src: packaging/copyright, dst: /usr/share/doc/pontoon/copyright, packager: deb }
   - { src: "${STAGE}/changelog.Debian.gz", dst: /usr/share/doc/pontoon/changelog.Debian.gz, expand: true, packager: deb }
 

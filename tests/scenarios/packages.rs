@@ -3,6 +3,7 @@
 mod boots;
 mod independence;
 mod links;
+mod needrestart;
 
 use std::fs;
 use std::io::{Read, Write};
