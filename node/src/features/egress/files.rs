@@ -25,7 +25,7 @@ const VERSION: &str = env!("CARGO_PKG_VERSION");
 const RENEWAL_PERIOD: Duration = Duration::from_secs(60);
 
 /// A part of the answer for a name.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub(super) enum Record {
     Address(Received),
     Alias(Alias),

@@ -18,11 +18,11 @@ use pontoon_rules::features::egress::table::Openings;
 use pontoon_rules::features::policy::Identity;
 use pontoon_store::model::id::{EndpointId, NetworkId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::object::{Endpoint, Sandbox};
 use pontoon_store::model::policy::PolicyMode;
 use pontoon_store::model::state::State;
 
-use super::files::Record;
+use super::files::{Answers, Record};
 use crate::error::DaemonError;
 
 /// Time for which the status shows that the limit has closed an address.
@@ -88,6 +88,14 @@ impl KnownContainer {
     }
 }
 
+/// The answers of a container that has left its restricted networks, but may still run. `podman network reload` and
+/// `docker network connect` bring such a container back, and its programs still have the addresses.
+#[derive(Debug)]
+pub(super) struct Disconnected {
+    pub(super) sandbox: Sandbox,
+    pub(super) records: Vec<Record>,
+}
+
 /// The state that requests read.
 #[derive(Debug, Default)]
 pub(super) struct Known {
@@ -95,6 +103,8 @@ pub(super) struct Known {
     pub(super) index: LogIndex,
     pub(super) editions: Editions,
     pub(super) containers: BTreeMap<String, KnownContainer>,
+    /// Disconnected containers by their keys, until their sandboxes are gone.
+    pub(super) disconnected: BTreeMap<String, Disconnected>,
     /// Keys of the containers.
     pub(super) keys: BTreeMap<EndpointId, String>,
     pub(super) plan: PortPlan,
@@ -142,6 +152,12 @@ impl Known {
 
         let derived = &self.container(endpoints.first()?.id)?.derived;
         (self.index == view.applied_index && derived.fit(view, endpoints)).then(|| derived.rights.clone())
+    }
+
+    /// Returns the answers of all containers, for the next daemon.
+    pub(super) fn answers(&self) -> Answers {
+        let connected = self.containers.iter().map(|(key, own)| (key.clone(), own.records()));
+        connected.chain(self.disconnected.iter().map(|(key, own)| (key.clone(), own.records.clone()))).collect()
     }
 
     /// Adds an answer to its container.

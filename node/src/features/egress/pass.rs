@@ -23,7 +23,7 @@ use pontoon_store::rt::wall_clock;
 use tracing::{debug, warn};
 
 use super::files::{AnswerFile, Answers, Predecessor, Saved};
-use super::known::{DerivedRights, Known, KnownContainer, Problem};
+use super::known::{DerivedRights, Disconnected, Known, KnownContainer, Problem};
 use super::{Egress, Writer, drops, files, unloadable};
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::gateway_ports::HostAddresses;
@@ -143,6 +143,9 @@ impl Egress {
         let is_changed = inputs != progress.inputs || is_due || !progress.is_current;
         progress.inputs = inputs;
 
+        if is_changed || has_upkeep {
+            self.forget_ended(member);
+        }
         if is_changed || matches!(extent, Extent::Ports | Extent::Everything) {
             let plan = self.plan_ports(progress)?;
             // A full disk refuses new containers, but must not keep a removed rule in the kernel.
@@ -251,6 +254,7 @@ impl Egress {
         let has_freed_address = former.plan.bound.iter().any(|(name, port)| known.plan.bound.get(name) != Some(port));
         let wanted = wanted(&known, progress);
         drop(known);
+        self.keep_answers(member, &former);
 
         // A boot ends the tables too, but also the ports.
         let has_survivor = wanted.bound.values().any(|binding| !binding.is_starting && !binding.addresses.is_empty());
@@ -270,9 +274,29 @@ impl Egress {
         applied
     }
 
+    /// Keeps the answers of the dropped containers. After a switch to the mode `off`, the answers would become outdated.
+    fn keep_answers(&self, member: &Member, former: &Former) {
+        let is_up = |own: &Endpoint| member.view().endpoints.get(&own.id).is_some_and(Endpoint::is_up);
+
+        for (key, container) in former.containers.iter().filter(|(_, own)| !own.facts.endpoints.iter().all(is_up)) {
+            let records = container.records();
+            if let Some(sandbox) = container.facts.sandbox().filter(|_| !records.is_empty()).cloned() {
+                self.known.lock().disconnected.insert(key.clone(), Disconnected { sandbox, records });
+            }
+        }
+    }
+
+    /// Forgets the answers of the disconnected containers that have ended.
+    fn forget_ended(&self, member: &Member) {
+        let mut disconnected = mem::take(&mut self.known.lock().disconnected);
+
+        disconnected.retain(|_, own| member.direct_kernel.open(&own.sandbox.netns).is_ok_and(|now| now == own.sandbox));
+        self.known.lock().disconnected = disconnected;
+    }
+
     fn rewrite_answers(&self, writer: Option<&mut Writer>) {
         if let Some(writer) = writer.filter(|writer| writer.answers.needs_rewrite()) {
-            let answers = self.known.lock().containers.iter().map(|(key, own)| (key.clone(), own.records())).collect();
+            let answers = self.known.lock().answers();
             writer.answers.rewrite(&answers);
         }
     }
@@ -359,7 +383,8 @@ impl Egress {
 
         let has_mode = member.view().networks.values().any(|network| network.egress_mode() != PolicyMode::Off);
         let may_be_used = has_mode && progress.is_current && idle_since.elapsed() < IDLE_TIME;
-        if may_be_used || has_restricted(&member.view(), member.node()) {
+        let may_return = has_mode && !self.known.lock().disconnected.is_empty();
+        if may_be_used || may_return || has_restricted(&member.view(), member.node()) {
             return Ok(false);
         }
 
@@ -389,7 +414,8 @@ fn publish(known: &mut Known, progress: &mut Progress, plan: PortPlan) -> Former
         container.client.renew(clients[key].clone());
 
         container.learned.follow(&container.derived.rights, surroundings);
-        for record in inherited.remove(key).unwrap_or_default() {
+        let kept = known.disconnected.remove(key).map(|own| own.records);
+        for record in inherited.remove(key).or(kept).unwrap_or_default() {
             container.add(&record, &mut Vec::new());
         }
 
