@@ -120,9 +120,11 @@ impl Config {
         Ok(config)
     }
 
-    /// Returns the value of a key, or the default if the key is missing or `null`.
+    /// Returns the value of a key, or the default if the key is missing or `null`. As in Go, any case of the key counts.
     fn get<T: DeserializeOwned + Default>(&self, key: &str) -> Result<T, CniError> {
-        crate::nullable(self.0.get(key).unwrap_or(&Value::Null)).map_err(|error| {
+        let in_other_case = || self.0.iter().find(|(other, _)| other.eq_ignore_ascii_case(key)).map(|(_, value)| value);
+
+        crate::nullable(self.0.get(key).or_else(in_other_case).unwrap_or(&Value::Null)).map_err(|error| {
             let message = format!("cannot read {key:?} of the CNI configuration: {error}");
             CniError::new(ErrorCode::Decoding, message, "correct the CNI file, or the container's settings")
         })

@@ -33,6 +33,9 @@ const KEYS: [&str; 14] = [
 /// Start of the keys that the specification reserves for engines.
 const RESERVED: &str = "cni.dev/";
 
+/// Usual keys for a comment, for which JSON has no syntax.
+const COMMENT_KEYS: [&str; 5] = ["comment", "comments", "description", "note", "notes"];
+
 /// Values for the capabilities of the CNI file.
 #[derive(Default, Deserialize)]
 #[serde(default)]
@@ -120,7 +123,7 @@ fn check_supported(config: &Config, runtime: &RuntimeConfig) -> Result<(), CniEr
     let refuse = |(key, value): (&String, &Value), cure: &str| {
         Err(CniError::new(ErrorCode::Unsupported, format!("Pontoon does not support {key:?}: {value}"), cure))
     };
-    let is_known = |key: &str| KEYS.contains(&key) || key.starts_with(RESERVED);
+    let is_known = |key: &str| is_among(key, &KEYS) || key.starts_with(RESERVED) || is_comment(key);
 
     if let Some(setting) = config.0.iter().find(|(key, value)| !is_known(key) && !is_empty(value)) {
         return refuse(
@@ -128,10 +131,20 @@ fn check_supported(config: &Config, runtime: &RuntimeConfig) -> Result<(), CniEr
             "remove the key from the CNI file; a network gets its settings from pontoon network create",
         );
     }
-    if let Some(setting) = runtime.others.iter().find(|(key, value)| *key != super::dns::KEY && !is_empty(value)) {
+    let is_unread = |key: &str| key != super::dns::KEY && !is_comment(key);
+    if let Some(setting) = runtime.others.iter().find(|(key, value)| is_unread(key) && !is_empty(value)) {
         return refuse(setting, "keep only the capabilities portMappings, ips, mac, aliases and dns in the CNI file");
     }
     Ok(())
+}
+
+fn is_among(key: &str, keys: &[&str]) -> bool {
+    keys.iter().any(|known| known.eq_ignore_ascii_case(key))
+}
+
+/// Returns whether a key marks a comment, as `_comment`, `//` and `#` do.
+fn is_comment(key: &str) -> bool {
+    key.chars().next().is_none_or(|first| "_/#$".contains(first)) || is_among(key, &COMMENT_KEYS)
 }
 
 /// Returns whether a value has no content. Programs in Go write `"ipam": {}` for a configuration without the key.

@@ -106,6 +106,23 @@ fn settings_count_in_each_place() {
 }
 
 #[test]
+fn a_comment_changes_nothing() {
+    for key in ["_comment", "__note", "//", "#", "$schema", "Comment", "description", "_ipam", ""] {
+        let config = json!({key: "for the shop", "runtimeConfig": {key: ["two", "lines"]}});
+        assert_eq!(add(&call("", config)), add(&call("", json!({}))), "{key}");
+    }
+}
+
+#[test]
+fn a_key_counts_in_any_case() {
+    let config = |[capabilities, network, dns]: [&str; 3]| json!({capabilities: {"ips": true}, network: "my net", dns: {"search": ["a"]}});
+    let usual = add(&call("", config(["capabilities", "network", "dns"])));
+
+    assert_eq!(add(&call("", config(["Capabilities", "Network", "DNS"]))), usual);
+    assert_eq!(parse(&call("", json!({"IPAM": {"type": "dhcp"}}))).unwrap_err().code, ErrorCode::Unsupported);
+}
+
+#[test]
 fn bad_calls_get_the_codes_of_the_specification() {
     for (variable, config, code, words) in [
         ("", json!({"cniVersion": "0.2.0"}), 1, "0.2.0"),
