@@ -12,7 +12,7 @@ use pontoon_plugins::cni::{self, Call, CniError, ErrorCode, Variables};
 use pontoon_plugins::netavark::{self, NetavarkError};
 use serde_json::Value;
 
-use self::daemon::{Patience, ask};
+use self::daemon::{Patience, Removal, ask};
 use crate::failure::Failure;
 
 /// Maximum size of the input, in bytes. A port takes about 80 bytes.
@@ -88,13 +88,13 @@ fn run_cni() -> Result<Option<String>, Value> {
 
     let input = read_input();
     let answer = match &input {
-        Ok(input) => Call::parse(&variables, input).and_then(answer_cni),
+        Ok(input) => Call::parse(&variables, input).and_then(|call| answer_cni(call, &variables)),
         Err(failure) => Err(CniError::new(ErrorCode::Io, &failure.message, &failure.hint)),
     };
     answer.map_err(|error| error.output(&cni::output_version(&input.unwrap_or_default())))
 }
 
-fn answer_cni(call: Call) -> Result<Option<String>, CniError> {
+fn answer_cni(call: Call, variables: &Variables) -> Result<Option<String>, CniError> {
     match call {
         Call::Version(output) => return Ok(Some(output.to_string())),
         Call::Add(request, chain) => {
@@ -105,7 +105,11 @@ fn answer_cni(call: Call) -> Result<Option<String>, CniError> {
             let started = ask(Patience::WhileStarting, async |client| client.start_container(request).await)?;
             return Ok(Some(chain.output(&started).to_string()));
         }
-        Call::Del(request) => daemon::stop(request)?,
+        // nerdctl and `ctr` send DEL without a namespace before each signal, also before one that ends nothing.
+        Call::Del(request) => {
+            let has_namespace = variables.get("CNI_NETNS").is_some_and(|path| Path::new(path).exists());
+            daemon::stop(request, if has_namespace { Removal::Now } else { Removal::AtEnd })?;
+        }
         // Nomad destroys the namespace after a failed check.
         Call::Check(request, chain) => {
             chain.check(&ask(Patience::Full, async |client| client.check_container(request).await)?)?;
@@ -136,7 +140,7 @@ fn run_netavark(command: NetavarkCommand) -> Result<Option<String>, NetavarkErro
             Ok(Some(netavark::status(&input, &started)?.to_string()))
         }
         NetavarkCommand::Teardown => {
-            daemon::stop(netavark::teardown(&read_input()?)?)?;
+            daemon::stop(netavark::teardown(&read_input()?)?, Removal::Now)?;
             Ok(None)
         }
     }

@@ -6,8 +6,10 @@
 //!
 //! - `search`: notices such an engine
 //! - `start`: puts a container on a network
+//! - `departures`: keeps the interface of a container until its processes have ended
 //! - `details`: gives the labels of the containers to the features
 
+mod departures;
 pub(crate) mod details;
 pub(crate) mod search;
 mod start;
@@ -26,6 +28,7 @@ use pontoon_store::model::rejection::Reason;
 use tokio::sync::OwnedMutexGuard;
 use tokio::time::timeout;
 
+pub(crate) use self::departures::Departures;
 pub(crate) use self::start::{NewContainer, start};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
@@ -124,8 +127,12 @@ pub(crate) async fn stop(member: &Member, interface: &Interface) -> Result<(), D
     let _turn = interface.take_turn(member).await;
     let Some(endpoint) = interface.endpoint(member) else { return Ok(()) };
 
-    life_cycle::stop(member, &endpoint).await?;
-    member.table().wait_reported(&endpoint).await;
+    end(member, &endpoint).await
+}
+
+async fn end(member: &Member, endpoint: &Endpoint) -> Result<(), DaemonError> {
+    life_cycle::stop(member, endpoint).await?;
+    member.table().wait_reported(endpoint).await;
     Ok(())
 }
 

@@ -455,7 +455,9 @@ pub async fn serve_admin(
         .add_service(
             ConnectionServiceServer::new(Connections(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
         )
-        .add_service(RuntimeServiceServer::new(Runtimes(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
+        .add_service(
+            RuntimeServiceServer::new(Runtimes::new(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
+        )
         .add_service(TakeoverServiceServer::new(Takeovers(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WhyServiceServer::new(Explanations(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(ExposureServiceServer::new(Exposures(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))

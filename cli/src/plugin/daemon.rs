@@ -86,13 +86,25 @@ pub(super) fn ask<T>(
     )
 }
 
+/// The moment at which a container loses its interface.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Removal {
+    Now,
+    /// When the container's last process has ended.
+    AtEnd,
+}
+
 /// Takes a container off a network. Succeeds without a daemon, because the next daemon notices the end of the namespace.
-pub(super) fn stop(request: StopContainerRequest) -> Result<(), Failure> {
+pub(super) fn stop(request: StopContainerRequest, removal: Removal) -> Result<(), Failure> {
     if is_rootless() {
         return Ok(());
     }
 
-    match ask(Patience::Short, async |client| client.stop_container(request).await) {
+    let answer = ask(Patience::Short, async |client| match removal {
+        Removal::Now => client.stop_container(request).await,
+        Removal::AtEnd => client.stop_container_at_end(request).await,
+    });
+    match answer {
         Err(failure) if failure.may_pass() || matches!(failure.reason.as_str(), "SHUTTING_DOWN" | "FEATURE_LEVEL") => {
             output::stderr(&format!("warning: {}; the interface stays until the container ends\n", failure.message));
             Ok(())

@@ -303,6 +303,7 @@ mod tests {
             "EndpointService/Detach".into(),
             "RuntimeService/StartContainer".into(),
             "RuntimeService/StopContainer".into(),
+            "RuntimeService/StopContainerAtEnd".into(),
             "RuntimeService/CheckContainer".into(),
             "RuntimeService/CollectContainers".into(),
             "RuntimeService/CheckNetwork".into(),

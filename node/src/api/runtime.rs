@@ -21,18 +21,25 @@ use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
 use crate::member::endpoints::attach::netns_error;
 use crate::requests::{origin, run_to_completion};
-use crate::runtime::{Interface, NewContainer};
+use crate::runtime::{Departures, Interface, NewContainer};
 use crate::{cni, kernel, podman, runtime};
 
 /// Runtime service of the admin API.
 #[derive(Debug)]
-pub(crate) struct Runtimes(pub(crate) Arc<Daemon>);
+pub(crate) struct Runtimes {
+    daemon: Arc<Daemon>,
+    departures: Departures,
+}
 
 impl Runtimes {
+    pub(crate) fn new(daemon: Arc<Daemon>) -> Self {
+        Self { daemon, departures: Departures::default() }
+    }
+
     /// Returns the member. At a boot, an engine can call before the daemon has resumed its membership.
     async fn member(&self) -> Result<Arc<Member>, DaemonError> {
-        self.0.settled().await;
-        self.0.member()
+        self.daemon.settled().await;
+        self.daemon.member()
     }
 }
 
@@ -42,7 +49,7 @@ impl RuntimeService for Runtimes {
         &self,
         request: Request<v1::StartContainerRequest>,
     ) -> Result<Response<v1::StartContainerResponse>, Status> {
-        let daemon = self.0.clone();
+        let daemon = self.daemon.clone();
         let member = self.member().await?;
 
         let servers = request.metadata().get_all(NAME_SERVER).into_iter().filter_map(|value| value.to_str().ok());
@@ -51,7 +58,7 @@ impl RuntimeService for Runtimes {
         let answer =
             run_to_completion(async move { start(&daemon, &member, request.into_inner(), servers).await }).await;
         if answer.as_ref().is_err_and(DaemonError::is_unanswered) {
-            self.0.engine.quorum.record_refusal();
+            self.daemon.engine.quorum.record_refusal();
         }
         Ok(Response::new(answer?))
     }
@@ -68,13 +75,25 @@ impl RuntimeService for Runtimes {
         Ok(Response::new(v1::StopContainerResponse {}))
     }
 
+    async fn stop_container_at_end(
+        &self,
+        request: Request<v1::StopContainerRequest>,
+    ) -> Result<Response<v1::StopContainerResponse>, Status> {
+        let interface = parse_interface(request.into_inner().interface)?;
+
+        if let Ok(member) = self.member().await {
+            run_to_completion(self.departures.clone().stop_at_end(member, interface)).await?;
+        }
+        Ok(Response::new(v1::StopContainerResponse {}))
+    }
+
     async fn check_container(
         &self,
         request: Request<v1::CheckContainerRequest>,
     ) -> Result<Response<v1::CheckContainerResponse>, Status> {
         let request = request.into_inner();
         let interface = parse_interface(request.interface)?;
-        let sandbox = open_sandbox(&self.0, &request.netns)?;
+        let sandbox = open_sandbox(&self.daemon, &request.netns)?;
 
         let member = self.member().await?;
         let endpoint = runtime::check(&member, &interface, &sandbox).await?;
@@ -88,7 +107,7 @@ impl RuntimeService for Runtimes {
         let request = request.into_inner();
 
         if let Ok(member) = self.member().await {
-            runtime::collect(&self.0, &member, Runtime::Cni, &request.network, &request.container_ids).await?;
+            runtime::collect(&self.daemon, &member, Runtime::Cni, &request.network, &request.container_ids).await?;
         }
         Ok(Response::new(v1::CollectContainersResponse {}))
     }
@@ -99,7 +118,7 @@ impl RuntimeService for Runtimes {
     ) -> Result<Response<v1::CheckNetworkResponse>, Status> {
         let member = self.member().await?;
 
-        runtime::usable_network(&self.0, &member, &request.get_ref().network).await?;
+        runtime::usable_network(&self.daemon, &member, &request.get_ref().network).await?;
         Ok(Response::new(v1::CheckNetworkResponse {}))
     }
 
@@ -108,7 +127,7 @@ impl RuntimeService for Runtimes {
         request: Request<v1::CreatePodmanNetworkRequest>,
     ) -> Result<Response<v1::CreatePodmanNetworkResponse>, Status> {
         let origin = origin(&request);
-        let daemon = self.0.clone();
+        let daemon = self.daemon.clone();
         let member = self.member().await?;
         member.containers.note_runtime();
 

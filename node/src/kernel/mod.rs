@@ -43,6 +43,7 @@ mod probe;
 pub(crate) mod queues;
 pub(crate) mod relay;
 mod resets;
+pub(crate) mod resident;
 mod return_path;
 pub(crate) mod route_watch;
 mod sock_diag;

@@ -1,7 +1,9 @@
 //! The protocols of both plugins: the rules of CNI's specification, bad input, and a missing daemon.
 
 use std::collections::BTreeSet;
+use std::io::Read;
 use std::net::IpAddr;
+use std::process::Stdio;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -168,6 +170,43 @@ fn a_name_keeps_its_addresses_before_release() -> Result<()> {
         ensure!(result["ips"][0]["address"] == wishes["ips"][0] && result["interfaces"][0]["mac"] == wishes["mac"]);
 
         lists(cluster, &["db", "dump-periodic-17-my-db-5f1c09aa", "fixed"])
+    })
+}
+
+/// nerdctl and `ctr` send such a DEL before each signal.
+#[test]
+fn a_del_without_a_namespace_waits_for_the_end_of_the_process() -> Result<()> {
+    on_one_host(|cluster| {
+        let db = cluster.container(0, "db")?;
+        let peer = cluster.cni(&db, "app").add()?[0];
+        let web = cluster.container(0, "web")?;
+
+        for has_file in [true, false] {
+            // The process ends with its input, and so also with this test.
+            let mut command = web.netns.command("sh");
+            let mut process = command.args(["-c", "echo; cat"]).stdin(Stdio::piped()).stdout(Stdio::piped()).spawn()?;
+            process.stdout.as_mut().context("no output")?.read_exact(&mut [0])?;
+
+            let mut call = cluster.cni(&web, "app");
+            if !has_file {
+                call = with_variable(&call, "CNI_NETNS", &format!("/proc/{}/ns/net", process.id()));
+            }
+            call.add()?;
+            call.run("DEL")?;
+            ensure!(web.interface("eth0")?.is_none(), "a DEL with the namespace has left the interface");
+
+            let addresses = call.add()?;
+            ensure!(call.add()? == addresses, "a repeated ADD has changed the addresses");
+            for path in ["", "/run/netns/of-an-earlier-run"] {
+                with_variable(&call, "CNI_NETNS", path).run("DEL")?;
+                web.netns.reaches(peer, 1)?;
+                lists(cluster, &["db", "web"])?;
+            }
+
+            process.wait()?;
+            lists(cluster, &["db"])?;
+        }
+        Ok(())
     })
 }
 
