@@ -1,11 +1,13 @@
 //! The adapter for the engines that use CNI. The daemon writes no CNI file: `ctr` takes the first file of the folder,
 //! so a file of Pontoon could replace the default network of a host.
 //!
+//! - `chain`: the chained plugins that cannot work
 //! - `containerd`: reads containerd's records
 //! - `image`: finds the labels in the documents of an image
 //! - `inherited`: remembers these labels for a container's later starts
 //! - `names`: the chosen name servers and host entries
 
+mod chain;
 mod containerd;
 mod image;
 mod inherited;
@@ -17,15 +19,21 @@ use std::time::Duration;
 
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::runtime::ContainerRecord;
+use pontoon_rules::diagnosis::doctor::{self, Check, CniSurvey, Finding, Severity};
+use pontoon_rules::diagnosis::warnings::{Code, Warning};
+use pontoon_rules::engine::nerdctl::{self, NAME_LABEL as NERDCTL_NAME};
 use pontoon_store::model::object::Labels;
+use pontoon_store::model::state::State;
 use serde_json::Value;
 use tokio::time::timeout;
 use tonic::Status;
 
+use self::chain::{ChainConflict, field};
 use self::containerd::{Container, Namespace};
 pub(crate) use self::names::add_servers;
 use crate::error::{DaemonError, ErrorKind};
 use crate::member::Member;
+use crate::member::warnings::{coded, found};
 use crate::runtime::Described;
 
 /// Usual folders of CNI's plugins. packaging/cni-links.sh has the same list.
@@ -38,39 +46,6 @@ const PLUGIN: &str = "pontoon";
 
 /// Maximum time for the record of a container, and again for the labels of the image.
 const CONTAINERD_TIMEOUT: Duration = Duration::from_secs(3);
-/// Label and annotation with the value of `nerdctl run --name`.
-const NERDCTL_NAME: &str = "nerdctl/name";
-
-/// Settings of a chained plugin that would fail, or that the reconcile loop would undo.
-#[derive(Debug, PartialEq, Eq)]
-struct ChainConflict {
-    plugin: &'static str,
-    keys: &'static [&'static str],
-    why: &'static str,
-    cure: &'static str,
-}
-
-const CHAIN_CONFLICTS: &[ChainConflict] = &[
-    ChainConflict {
-        plugin: "tuning",
-        keys: &["mac", "mtu"],
-        why: "the other hosts must know the MAC and the MTU",
-        cure: "remove both keys; use MAC in CNI_ARGS, and the MTU of the network",
-    },
-    ChainConflict {
-        plugin: "bandwidth",
-        keys: &["ingressRate", "egressRate"],
-        why: "the interface has no peer in the host's namespace",
-        cure: "remove that plugin from the file",
-    },
-];
-
-impl ChainConflict {
-    fn is_in(&self, file: &Value) -> bool {
-        let mut plugins = file["plugins"].as_array().into_iter().flatten();
-        plugins.any(|plugin| plugin["type"] == self.plugin && self.keys.iter().any(|key| !plugin[key].is_null()))
-    }
-}
 
 /// A CNI file that names the plugin.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -80,8 +55,10 @@ pub(crate) struct NetworkFile {
     pub(crate) network: String,
     /// True with the capability `portMappings`. Without the capability, an engine drops all ports in silence.
     pub(crate) gets_ports: bool,
-    /// A setting of a chained plugin that cannot work.
-    conflict: Option<&'static ChainConflict>,
+    /// The settings of chained plugins that cannot work.
+    conflicts: Vec<&'static ChainConflict>,
+    /// The conflict that fails a start.
+    refusal: Option<&'static ChainConflict>,
 }
 
 /// Returns the folders that [`is_set_up`] reads.
@@ -95,7 +72,7 @@ pub(crate) fn is_set_up() -> bool {
 }
 
 /// Returns whether a usual folder has the plugin.
-pub(crate) fn has_link() -> bool {
+fn has_link() -> bool {
     PLUGIN_FOLDERS.iter().any(|folder| Path::new(folder).join(PLUGIN).exists())
 }
 
@@ -108,11 +85,23 @@ pub(crate) fn network_files() -> Vec<NetworkFile> {
 /// Refuses a start if each file of the network chains a setting that cannot work. A plugin sees only its own part of
 /// the file, and the call does not name the file.
 fn check_chain(files: &[NetworkFile], network: &str) -> Result<(), DaemonError> {
-    let best = files.iter().filter(|file| file.network == network).min_by_key(|file| file.conflict.is_some());
-    let Some(NetworkFile { path, conflict: Some(conflict), .. }) = best else { return Ok(()) };
+    let best = files.iter().filter(|file| file.network == network).min_by_key(|file| file.refusal.is_some());
+    let Some(file @ NetworkFile { refusal: Some(conflict), .. }) = best else { return Ok(()) };
 
-    let message = format!("{} cannot chain these settings of {}: {}", path.display(), conflict.plugin, conflict.why);
-    Err(DaemonError::new(ErrorKind::OfEngine, message, conflict.cure))
+    Err(DaemonError::new(ErrorKind::OfEngine, file.evidence(conflict), conflict.cure))
+}
+
+/// Returns the warnings about the CNI files, and about the names of nerdctl's containers.
+pub(crate) fn warnings(member: &Member, state: &State) -> Vec<Warning> {
+    if !member.containers.has_runtime.initialized() {
+        return Vec::new();
+    }
+
+    let files = network_files();
+    let hidden = nerdctl::hosts_notices(state, member.node(), &member.containers.records.all());
+    found(Code::CniChain, files.iter().flat_map(NetworkFile::chain_findings))
+        .chain(coded(Code::NameHidden, hidden))
+        .collect()
 }
 
 impl NetworkFile {
@@ -122,12 +111,44 @@ impl NetworkFile {
         }
 
         let file: Value = serde_json::from_slice(&fs::read(&path).ok()?).ok()?;
-        let mut plugins = file["plugins"].as_array().into_iter().flatten().chain([&file]);
-        let plugin = plugins.find(|plugin| plugin["type"] == PLUGIN)?;
+        let plugins = file["plugins"].as_array().map_or(&[][..], Vec::as_slice);
+        let plugin = plugins.iter().chain([&file]).find(|plugin| field(plugin, "type") == PLUGIN)?;
 
-        let network = plugin["network"].as_str().or(file["name"].as_str()).unwrap_or_default().to_owned();
-        let conflict = CHAIN_CONFLICTS.iter().find(|conflict| conflict.is_in(&file));
-        Some(Self { path, network, conflict, gets_ports: plugin["capabilities"]["portMappings"] == true })
+        Some(Self {
+            path,
+            network: field(plugin, "network").as_str().or(field(&file, "name").as_str()).unwrap_or_default().to_owned(),
+            gets_ports: chain::gets_ports(plugin),
+            conflicts: chain::conflicts(plugins),
+            refusal: chain::refusal(plugins),
+        })
+    }
+
+    /// Returns the findings of `pontoon doctor`. `state` is `None` outside a cluster.
+    pub(crate) fn findings(&self, state: Option<&State>) -> Vec<Finding> {
+        let survey = CniSurvey {
+            path: self.path.display().to_string(),
+            network: self.network.clone(),
+            gets_ports: self.gets_ports,
+            has_link: has_link(),
+        };
+
+        let own =
+            Some(doctor::cni(&survey, state)).filter(|own| own.level != Severity::Ok || self.conflicts.is_empty());
+        self.chain_findings().chain(own).collect()
+    }
+
+    fn chain_findings(&self) -> impl Iterator<Item = Finding> {
+        self.conflicts.iter().map(|conflict| {
+            if self.refusal == Some(conflict) {
+                Finding::failure(Check::Driver, self.evidence(conflict), conflict.cure)
+            } else {
+                Finding::warning(Check::Driver, self.evidence(conflict), conflict.cure)
+            }
+        })
+    }
+
+    fn evidence(&self, ChainConflict { plugin, why, .. }: &ChainConflict) -> String {
+        format!("{} cannot chain these settings of {plugin}: {why}", self.path.display())
     }
 }
 
@@ -206,6 +227,11 @@ mod tests {
             ("a.conflist", list, Some(("app", true))),
             ("a.conflist.old", list, None),
             ("b.conf", r#"{"name": "b", "type": "pontoon", "network": "my net"}"#, Some(("my net", false))),
+            (
+                "b.json",
+                r#"{"Name": "b", "Type": "pontoon", "Capabilities": {"portMappings": true}}"#,
+                Some(("b", true)),
+            ),
             ("c.conf", r#"{"name": "pontoon", "type": "bridge"}"#, None),
             ("d.json", "[", None),
         ] {

@@ -7,10 +7,11 @@
 //! - `creation`: `podman network create`
 //! - `labels`: the labels of a starting container
 //! - `settings`: the name servers in containers.conf
+//! - `set_up`: the versions and settings of podman and netavark
 //! - `client`: podman's API
 //!
 //! Podman holds the container's lock and the lock of all networks while it calls the plugin. A handler of such a call
-//! therefore asks only for events and images, and never waits for the watcher.
+//! therefore waits only for answers that need no lock, and never for the watcher.
 
 mod client;
 mod creation;
@@ -18,18 +19,18 @@ mod files;
 mod labels;
 mod repair;
 mod revive;
+mod set_up;
 mod settings;
 mod watcher;
 
 use std::path::Path;
 use std::sync::Arc;
 
-use pontoon_rules::diagnosis::doctor::PodmanSurvey;
 use pontoon_store::model::container::Health;
 
 pub(crate) use self::creation::create_network;
+pub(crate) use self::set_up::PodmanSetUp;
 pub(crate) use self::settings::configured_servers;
-pub(crate) use self::watcher::rows;
 use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::periodic::repeat;
@@ -61,14 +62,14 @@ fn is_installed() -> bool {
 }
 
 /// Returns the facts about a starting container that podman's call lacks.
-pub(crate) async fn describe(member: &Member, id: &str) -> Described {
+pub(crate) async fn describe(member: &Member, id: &str, name: &str) -> Described {
     let known = known_record(member, id).map(Arc::unwrap_or_clone);
     if !is_set_up() {
         return Described { record: known.unwrap_or_default(), ..Described::default() };
     }
 
     // Each new row gets an inspection, and also a failed inspection ends this state.
-    Described { record: labels::record(id, known).await, health: Some(Health::Starting), ..Described::default() }
+    Described { record: labels::record(id, name, known).await, health: Some(Health::Starting), ..Described::default() }
 }
 
 /// Keeps podman's networks and the rows of its containers up to date, until the member is stopped.
@@ -78,7 +79,12 @@ pub(crate) async fn run(daemon: Arc<Daemon>, member: Arc<Member>) {
         wait_for_files(&folders(), is_set_up).await;
 
         let files = repeat(daemon.tasks.task("podman-files"), files::FileKeeper::new(&daemon, &member));
-        tokio::join!(files, watcher::run(&daemon, &member, daemon.tasks.task(TASK)), revive::run(&daemon, &member));
+        tokio::join!(
+            files,
+            watcher::run(&daemon, &member, daemon.tasks.task(TASK)),
+            revive::run(&daemon, &member),
+            set_up::watch(&daemon, &member)
+        );
     };
     member.unless_stopped(work).await;
 }
@@ -86,9 +92,4 @@ pub(crate) async fn run(daemon: Arc<Daemon>, member: Arc<Member>) {
 /// Removes the cluster's networks from podman. Returns the remaining problems.
 pub(crate) fn clean_up() -> Vec<String> {
     if is_set_up() { files::remove_all() } else { Vec::new() }
-}
-
-/// Examines podman for `pontoon doctor`. `None`: podman is not installed.
-pub(crate) async fn survey() -> Option<PodmanSurvey> {
-    if is_set_up() { Some(client::survey().await) } else { is_installed().then_some(PodmanSurvey::Unlinked) }
 }

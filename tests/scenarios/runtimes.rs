@@ -5,9 +5,11 @@ mod faults;
 mod mixed;
 mod names;
 mod podman;
+mod pods;
 mod ports;
 mod protocol;
 mod recipes;
+mod set_up;
 mod single;
 
 use std::io;

@@ -21,6 +21,8 @@ mod details;
 mod health;
 mod leaving;
 #[doc(hidden)]
+pub mod nerdctl;
+#[doc(hidden)]
 pub mod networks;
 #[doc(hidden)]
 pub mod podman;

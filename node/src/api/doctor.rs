@@ -14,8 +14,8 @@ use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
 use pontoon_rules::dataplane::fast_path::data_paths;
 use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
-    self, Check, ClusterView, CniSurvey, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
-    HostSurvey, PathSizes, PluginSurvey, PodmanSurvey, peer_port, vxlan_port,
+    self, Check, ClusterView, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
+    HostSurvey, PathSizes, PluginSurvey, peer_port, vxlan_port,
 };
 use pontoon_rules::features::discovery::local::LocalContainers;
 use pontoon_store::model::id::NodeId;
@@ -98,10 +98,8 @@ struct DockerResults {
 /// Results of the checks of podman and CNI.
 struct RuntimeResults {
     /// `None`: podman is not installed.
-    podman: Option<PodmanSurvey>,
-    /// True if podman has containers on the cluster's networks.
-    uses_podman: bool,
-    cni: Vec<CniSurvey>,
+    podman: Option<podman::PodmanSetUp>,
+    cni: Vec<cni::NetworkFile>,
 }
 
 /// Results of the test of packet sizes.
@@ -290,18 +288,7 @@ async fn check_docker(config: &DockerConfig) -> DockerResults {
 }
 
 async fn check_runtimes(member: Option<&Member>) -> RuntimeResults {
-    let survey = |cni::NetworkFile { path, network, gets_ports, .. }| CniSurvey {
-        path: path.display().to_string(),
-        network,
-        gets_ports,
-        has_link: cni::has_link(),
-    };
-
-    RuntimeResults {
-        podman: podman::survey().await,
-        uses_podman: member.is_some_and(|member| !podman::rows(member).is_empty()),
-        cni: cni::network_files().into_iter().map(survey).collect(),
-    }
+    RuntimeResults { podman: podman::PodmanSetUp::examine(member).await, cni: cni::network_files() }
 }
 
 /// Tests the features that the cluster needs from the kernel. Blocks.
@@ -464,8 +451,8 @@ fn of_encryption(view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<
 }
 
 fn of_engines(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<Finding> {
-    let RuntimeResults { podman, uses_podman, cni } = &results.runtimes;
-    let has_podman = podman.as_ref().is_some_and(|survey| *survey != PodmanSurvey::Unlinked);
+    let RuntimeResults { podman, cni } = &results.runtimes;
+    let has_podman = podman.as_ref().is_some_and(podman::PodmanSetUp::is_linked);
     let has_docker = results.has_engine(view);
 
     let mut found = Vec::new();
@@ -478,8 +465,8 @@ fn of_engines(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckRe
     }
 
     let is_only_engine = !has_docker && cni.is_empty() && (has_podman || results.docker.is_some());
-    found.extend(podman.iter().map(|survey| doctor::podman(survey, *uses_podman || is_only_engine)));
-    found.extend(cni.iter().map(|survey| doctor::cni(survey, view.map(|view| view.state))));
+    found.extend(podman.iter().map(|set_up| set_up.finding(is_only_engine)));
+    found.extend(cni.iter().flat_map(|file| file.findings(view.map(|view| view.state))));
     found
 }
 

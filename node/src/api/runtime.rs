@@ -154,7 +154,7 @@ async fn start(
     let network = runtime::usable_network(daemon, member, &network).await?;
 
     let mut described = match runtime {
-        Runtime::Podman => podman::describe(member, &id).await,
+        Runtime::Podman => podman::describe(member, &id, &request.name).await,
         _ => cni::describe(member, &id, &network.name).await?,
     };
     let name = Some(request.name).filter(|name| !name.is_empty()).or(described.name).unwrap_or_else(|| id.clone());

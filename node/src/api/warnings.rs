@@ -26,7 +26,7 @@ use crate::member::peers::clock;
 use crate::member::warnings::{coded, found};
 use crate::member::{Member, cluster_view, report, rollback};
 use crate::reconcile::DataPlaneStatus;
-use crate::{docker, podman};
+use crate::{cni, docker, podman};
 
 /// Background tasks whose work is to write to the log or to the disk.
 const WRITING_TASKS: &[&str] = &[
@@ -126,6 +126,7 @@ pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, s
     warnings.extend(coded(Code::Takeover, takeover::notices(state, member.node(), &table)));
     warnings.extend(of_member_tasks(daemon, member, state));
     warnings.extend(of_engine_networks(member, state));
+    warnings.extend(cni::warnings(member, state));
 
     let facts = member.container_facts();
     warnings.extend(coded(Code::ContainerExits, member.events.exits.lock().notices(state, &facts, wall_clock())));

@@ -5,8 +5,7 @@ use std::fmt::Display;
 use std::path::Path;
 use std::time::{Duration, SystemTime};
 
-use pontoon_rules::diagnosis::doctor::PodmanSurvey;
-use pontoon_rules::engine::podman::answers::{PodmanEntry, PodmanEvent, PodmanImage};
+use pontoon_rules::engine::podman::answers::{PodmanEntry, PodmanEvent, PodmanImage, PodmanPod};
 use pontoon_store::model::object::Labels;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -31,7 +30,7 @@ fn api() -> Api {
     Api::unguarded(Path::new(SOCKET))
 }
 
-fn failed(why: impl Display) -> DaemonError {
+pub(super) fn failed(why: impl Display) -> DaemonError {
     DaemonError::new(ErrorKind::OfEngine, format!("cannot ask podman at {SOCKET}: {why}"), "see pontoon doctor")
 }
 
@@ -82,18 +81,29 @@ pub(super) async fn start(id: &str) -> Result<(), DaemonError> {
     api().post(&format!("{ROOT}/containers/{}/start", encoded(id))).await.map_err(failed)
 }
 
-/// Returns the ids of a pod's containers. Waits for their locks.
-pub(super) async fn members(pod: &str) -> Result<Vec<String>, DaemonError> {
-    let found: Value = get(&format!("/pods/{}/json", encoded(pod))).await?.unwrap_or_default();
-    let members = found["Containers"].as_array().into_iter().flatten();
-
-    Ok(members.filter_map(|member| member["Id"].as_str()).map(str::to_owned).collect())
+/// Inspects a pod. Waits for the locks of the pod and its containers.
+pub(super) async fn pod(id: &str) -> Result<Option<PodmanPod>, DaemonError> {
+    get(&format!("/pods/{}/json", encoded(id))).await
 }
 
-/// Returns the name of a pod.
-pub(super) async fn pod_name(pod: &str) -> Result<String, DaemonError> {
-    let found: Value = get(&format!("/pods/{}/json", encoded(pod))).await?.unwrap_or_default();
-    found["Name"].as_str().map(str::to_owned).ok_or_else(|| failed("the pod is gone"))
+/// Lists all pods. Waits for their locks.
+pub(super) async fn pods() -> Result<Vec<PodmanPod>, DaemonError> {
+    get("/pods/json").await.map(Option::unwrap_or_default)
+}
+
+/// Returns whether a pod has a label, also while the pod starts. A list waits only for the locks of the pods that pass
+/// its filter. So of two lists with opposite filters, the empty one answers at once.
+pub(super) async fn pod_has_label(pod: &str, key: &str, value: &str) -> Result<bool, DaemonError> {
+    let is_listed = async |filter: &str| {
+        let filters = encoded(&json!({ "id": [pod], filter: [format!("{key}={value}")] }).to_string());
+        let list: Option<Vec<Value>> = get(&format!("/pods/json?filters={filters}")).await?;
+        Ok(list.is_some_and(|list| !list.is_empty()))
+    };
+
+    tokio::select! {
+        has = is_listed("label") => has,
+        lacks = is_listed("label!") => lacks.map(|lacks: bool| !lacks),
+    }
 }
 
 /// Returns the labels of an image; `None` if the image is gone. A container with `--rootfs` has the empty image.
@@ -114,14 +124,27 @@ pub(super) async fn images() -> Result<Vec<PodmanImage>, DaemonError> {
 
 /// Searches the event of a container's creation, from a second of Unix time on.
 pub(super) async fn creation(id: &str, since: u64) -> Result<Option<PodmanEvent>, DaemonError> {
-    let filters = encoded(&json!({ "container": [id], "event": ["create"] }).to_string());
-    let path = format!("{ROOT}/events?stream=false&since={since}&filters={filters}");
+    // The filter also takes the id as a name.
+    first_event(&json!({ "container": [id], "event": ["create"] }), since, |event| event.container() == id).await
+}
+
+/// Searches the event of the creation of the first container after an infra container in its pod.
+pub(super) async fn first_member(infra: &PodmanEvent) -> Result<Option<PodmanEvent>, DaemonError> {
+    let is_member = |event: &PodmanEvent| event.pod() == infra.pod() && event.container() != infra.container();
+    first_event(&json!({ "type": ["container"], "event": ["create"] }), infra.time.saturating_sub(1), is_member).await
+}
+
+async fn first_event(
+    filters: &Value,
+    since: u64,
+    is_wanted: impl Fn(&PodmanEvent) -> bool,
+) -> Result<Option<PodmanEvent>, DaemonError> {
+    let path = format!("{ROOT}/events?stream=false&since={since}&filters={}", encoded(&filters.to_string()));
     let mut lines = api().lines(&path).await.map_err(failed)?;
 
     while let Some(line) = lines.next_line().await.map_err(failed)? {
-        // The filter also takes the id as a name.
         let event: PodmanEvent = serde_json::from_str(&line).map_err(failed)?;
-        if event.container() == id {
+        if is_wanted(&event) {
             return Ok(Some(event));
         }
     }
@@ -143,18 +166,8 @@ pub(super) async fn actions_since(id: &str, time: &str) -> Result<Vec<String>, D
     Ok(events.filter_map(|event| event["Action"].as_str().map(str::to_owned)).collect())
 }
 
-/// Requests podman's version and settings.
-pub(super) async fn survey() -> PodmanSurvey {
+/// Requests podman's versions and settings.
+pub(super) async fn info() -> Result<Value, DaemonError> {
     let late = |_| Err(failed(ApiError::Late(SURVEY_TIMEOUT)));
-    let info: Value = match timeout(SURVEY_TIMEOUT, get("/info")).await.unwrap_or_else(late) {
-        Ok(info) => info.unwrap_or_default(),
-        Err(error) => return PodmanSurvey::Silent(error.message),
-    };
-
-    let text = |part: &str, key: &str| info[part][key].as_str().unwrap_or_default().to_owned();
-    PodmanSurvey::Answers {
-        version: text("version", "Version"),
-        backend: text("host", "networkBackend"),
-        events: text("host", "eventLogger"),
-    }
+    timeout(SURVEY_TIMEOUT, get("/info")).await.unwrap_or_else(late).map(Option::unwrap_or_default)
 }

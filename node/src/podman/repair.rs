@@ -35,10 +35,13 @@ pub(super) async fn reconnect(
 
     let network = runtime::usable_network(daemon, member, network).await?;
     let image = client::image_labels(&container.image).await?;
-    let name = match container.held_pod() {
-        Some(pod) => client::pod_name(pod).await?,
-        None => container.name.clone(),
-    };
+    let mut record = found.record(&ContainerRecord::default(), image.as_ref());
+    let mut name = container.name.clone();
+    if let Some(pod) = container.held_pod() {
+        let pod = client::pod(pod).await?.ok_or_else(|| client::failed("the pod is gone"))?;
+        record.add_labels(pod.labels);
+        name = pod.name;
+    }
 
     // A pass removes the interface of the lost row. Podman does not show its name, but counts upwards.
     member.reconciler.pass_now().await?;
@@ -53,7 +56,7 @@ pub(super) async fn reconnect(
         addresses: [&interface.ipv4, &interface.ipv6].into_iter().filter_map(|text| text.parse().ok()).collect(),
         mac: interface.mac_address.parse().ok(),
         ports: EnginePorts::requested(&container.forwarded())?,
-        record: found.record(&ContainerRecord::default(), image.as_ref()),
+        record,
         health: Some(Health::Starting),
     };
     runtime::start(daemon, member, &network, new).await?;

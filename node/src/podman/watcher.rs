@@ -12,7 +12,7 @@ use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::table::Event;
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEvent};
+use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanPod};
 use pontoon_rules::engine::podman::containers::{
     PodmanInspection, label_notices, surplus, without_answer, without_container,
 };
@@ -82,7 +82,7 @@ pub(super) async fn run(daemon: &Daemon, member: &Member, task: Task) {
 }
 
 /// Returns the endpoints of podman's containers, running or stopped.
-pub(crate) fn rows(member: &Member) -> Vec<Endpoint> {
+pub(super) fn rows(member: &Member) -> Vec<Endpoint> {
     rows_where(member, |_| true)
 }
 
@@ -149,6 +149,8 @@ impl PodmanWatcher<'_> {
             let table = self.member.table().get();
             let rows = rows(self.member);
             self.mark(|schedule| schedule.note_rows(&rows));
+            let runs = |id: &str| rows.iter().any(|row| row.is_up() && row.container_id.as_deref() == Some(id));
+            self.member.warnings.retain(Code::PodmanAnnotation, runs);
 
             while self.member.table().get() == table {
                 changed(&mut changes).await;
@@ -182,7 +184,12 @@ impl PodmanWatcher<'_> {
 
     /// Lists the containers, and returns their number.
     async fn list(&self) -> Result<usize, DaemonError> {
-        let list = client::containers().await?;
+        let mut list = client::containers().await?;
+        if list.iter().any(PodmanEntry::holds_pod) {
+            let pods = client::pods().await?;
+            list.iter_mut().for_each(|entry| entry.add_pod_labels(&pods));
+        }
+
         let count = list.len();
         let networks = files::own_networks();
 
@@ -285,15 +292,15 @@ impl PodmanWatcher<'_> {
     async fn inspect(&self, id: &str) -> Result<Option<PodmanInspection>, DaemonError> {
         let Some(container) = client::container::<PodmanContainer>(id).await? else { return Ok(None) };
 
-        let mut members = Vec::new();
-        if let Some(pod) = container.held_pod() {
-            self.schedule.lock().note_pod(pod, id);
-            let mut others = client::members(pod).await?;
-            others.retain(|other| other != id);
+        let mut pod = PodmanPod::default();
+        if let Some(held) = container.held_pod() {
+            self.schedule.lock().note_pod(held, id);
+            pod = client::pod(held).await?.unwrap_or_default();
+        }
 
-            for other in others {
-                members.extend(client::container::<PodmanContainer>(&other).await?);
-            }
+        let mut members = Vec::new();
+        for other in pod.members().filter(|other| *other != id) {
+            members.extend(client::container::<PodmanContainer>(other).await?);
         }
 
         let is_new = known_record(self.member, id).is_none_or(|known| !known.is_inspected);
@@ -302,7 +309,16 @@ impl PodmanWatcher<'_> {
 
         let found = PodmanInspection { container, members };
         if let Some(known) = known_record(self.member, id).filter(|known| is_new || known.is_inspected) {
-            self.member.containers.records.put(id, found.record(&known, image.as_ref()));
+            let mut record = found.record(&known, image.as_ref());
+            record.add_labels(pod.labels);
+
+            let name = if pod.name.is_empty() { &found.container.name } else { &pod.name };
+            let notice = found.annotation_notice(name, &record.labels);
+            self.member.warnings.retain(Code::PodmanAnnotation, |subject| subject != id);
+            if let Some(notice) = notice {
+                self.member.warnings.put(Code::PodmanAnnotation.of_notice(notice).about(id));
+            }
+            self.member.containers.records.put(id, record);
         }
         Ok(Some(found))
     }

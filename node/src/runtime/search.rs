@@ -61,17 +61,20 @@ async fn wait_for_earlier_containers(member: &Member) {
 }
 
 /// Waits for a condition on the files in some folders, which need not exist.
-pub(crate) async fn wait_for_files(folders: &[&str], is_met: fn() -> bool) {
+pub(crate) async fn wait_for_files(folders: &[&str], is_met: impl Fn() -> bool + Sync) {
     while !is_met() {
-        if let Err(error) = watch(folders, is_met).await {
+        if let Err(error) = watch(folders, &is_met).await {
             debug!(%error, "cannot watch for podman and CNI: searching at intervals");
             sleep(RETRY_DELAY).await;
         }
     }
 }
 
-async fn watch(folders: &[&str], is_met: fn() -> bool) -> io::Result<()> {
-    let events = AddWatchFlags::IN_CREATE | AddWatchFlags::IN_MOVED_TO | AddWatchFlags::IN_CLOSE_WRITE;
+async fn watch(folders: &[&str], is_met: impl Fn() -> bool) -> io::Result<()> {
+    let events = AddWatchFlags::IN_CREATE
+        | AddWatchFlags::IN_MOVED_TO
+        | AddWatchFlags::IN_CLOSE_WRITE
+        | AddWatchFlags::IN_DELETE;
     let inotify = Inotify::init(InitFlags::IN_NONBLOCK | InitFlags::IN_CLOEXEC)?;
     // The content of the events does not matter, so they are read as the bytes of a pipe.
     let ready = Receiver::from_owned_fd_unchecked(inotify.as_fd().try_clone_to_owned()?)?;

@@ -21,7 +21,7 @@ const CHECKED: &str = r#"--health-cmd ["cat","/ok"] --health-interval 2s --healt
 
 /// Waits until a backend of the service `web` is in a state.
 #[track_caller]
-fn has_state(cluster: &Cluster, name: &str, state: &str) -> Result<()> {
+pub(super) fn has_state(cluster: &Cluster, name: &str, state: &str) -> Result<()> {
     shows(cluster, 0, "service inspect web", |answer| {
         items(&answer["service"]["backends"]).any(|backend| backend["name"] == name && backend["state"] == state)
     })
@@ -29,17 +29,17 @@ fn has_state(cluster: &Cluster, name: &str, state: &str) -> Result<()> {
 
 /// Waits until the cluster has no container with a name, running or stopped.
 #[track_caller]
-fn is_forgotten(cluster: &Cluster, name: &str) -> Result<()> {
+pub(super) fn is_forgotten(cluster: &Cluster, name: &str) -> Result<()> {
     shows(cluster, 0, "ps -a", |answer| !answer.to_string().contains(&format!("{name:?}")))
 }
 
 #[track_caller]
-fn warns(cluster: &Cluster, words: &[&str]) -> Result<()> {
+pub(super) fn warns(cluster: &Cluster, words: &[&str]) -> Result<()> {
     shows(cluster, 0, "status", |status| mentions(&status["problems"], words))
 }
 
 #[track_caller]
-fn is_quiet(cluster: &Cluster) -> Result<()> {
+pub(super) fn is_quiet(cluster: &Cluster) -> Result<()> {
     shows(cluster, 0, "status", |status| items(&status["problems"]).next().is_none())
 }
 

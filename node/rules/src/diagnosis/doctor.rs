@@ -47,7 +47,7 @@ pub use host_address::HostAddress;
 pub use loops::{reconcile, tasks};
 pub use network::{mtu, routes};
 pub use path::{PathSizes, narrow_paths, path_sizes, paths, sizes_up_to};
-pub use podman::{PodmanSurvey, podman};
+pub use podman::{PodmanSurvey, netavark, podman};
 pub use ports::{LinkFilters, OwnPort, closed_ports, own_ports, port_families, refused_ports, untested_ports};
 pub use site::{EngineSettings, NeighbourTable, guard, overflow, pools};
 pub use speed::{Offload, UdpChecksums, data_path, fast_card, limiting_queue, offloads, offloads_for};

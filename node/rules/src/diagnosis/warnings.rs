@@ -112,6 +112,10 @@ codes! {
     SharedName = "shared_name": "One name leads to several databases",
     TwoInterfaces = "two_interfaces": "A container lacks the option one-interface",
     OwnNameServer = "own_name_server": "Egress rules do not use a container's name server",
+    PodmanSetup = "podman_setup": "Podman cannot use the cluster's networks",
+    PodmanAnnotation = "podman_annotation": "An annotation in podman has no effect",
+    CniChain = "cni_chain": "A chained CNI plugin cannot work",
+    NameHidden = "name_hidden": "A hosts file of nerdctl hides a name",
 }
 
 impl Code {

@@ -1,9 +1,11 @@
-//! Checks of podman: the link of the plugin, the socket, the version and the events.
+//! Checks of podman: the link of the plugin, the socket, the versions of podman and netavark, and the events.
 
 use super::{Check, Finding, Severity};
 
 /// First version of podman with plugins.
 const FIRST_VERSION: [u32; 2] = [4, 5];
+/// First version of netavark with plugins.
+const FIRST_NETAVARK: [u32; 2] = [1, 6];
 
 /// Observations of an installed podman.
 #[doc(hidden)]
@@ -28,8 +30,6 @@ pub enum PodmanSurvey {
 /// `is_needed` is then false.
 #[doc(hidden)]
 pub fn podman(survey: &PodmanSurvey, is_needed: bool) -> Finding {
-    let is_old = |version: &str| version.split('.').map_while(|part| part.parse::<u32>().ok()).lt(FIRST_VERSION);
-
     let finding = match survey {
         PodmanSurvey::Unlinked => Finding::warning(
             Check::Engine,
@@ -41,7 +41,7 @@ pub fn podman(survey: &PodmanSurvey, is_needed: bool) -> Finding {
             format!("podman's containers lack their labels and their health: {why}"),
             "systemctl enable podman.socket && systemctl restart podman.socket",
         ),
-        PodmanSurvey::Answers { version, .. } if is_old(version) => Finding::failure(
+        PodmanSurvey::Answers { version, .. } if is_before(version, FIRST_VERSION) => Finding::failure(
             Check::Engine,
             format!("podman {version} has no plugins"),
             "upgrade to podman 4.5 or later",
@@ -60,7 +60,27 @@ pub fn podman(survey: &PodmanSurvey, is_needed: bool) -> Finding {
             Finding::ok(Check::Engine, format!("podman {version} (events in {events}) answers, and has the plugin"))
         }
     };
+    if_needed(finding, is_needed)
+}
 
+/// Returns the finding about a netavark without plugins, which replaces the finding of [`podman`]. `output` is that of
+/// `netavark --version`, and empty if podman does not tell it.
+#[doc(hidden)]
+pub fn netavark(output: &str, is_needed: bool) -> Option<Finding> {
+    let version = output.strip_prefix("netavark ")?.split_whitespace().next()?;
+    let evidence =
+        format!("podman's netavark {version} has no plugins, so no container starts on the cluster's networks");
+    let cure = "install netavark 1.6 or later; if the distribution has none, as Ubuntu 24.04, put the program of a \
+                release of netavark into /usr/local/libexec/podman, and run systemctl stop podman.service";
+
+    is_before(version, FIRST_NETAVARK).then(|| if_needed(Finding::failure(Check::Engine, evidence, cure), is_needed))
+}
+
+fn is_before(version: &str, first: [u32; 2]) -> bool {
+    version.split('.').map_while(|part| part.parse::<u32>().ok()).lt(first)
+}
+
+fn if_needed(finding: Finding, is_needed: bool) -> Finding {
     if is_needed || finding.level == Severity::Ok {
         return finding;
     }
@@ -70,6 +90,16 @@ pub fn podman(survey: &PodmanSurvey, is_needed: bool) -> Finding {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn netavark_needs_plugins() {
+        for (output, is_old) in
+            [("netavark 1.4.0", true), ("netavark 1.6.0-dev", false), ("netavark 1.14.0\n", false), ("", false)]
+        {
+            let level = |is_needed| netavark(output, is_needed).map(|finding| finding.level);
+            assert_eq!([level(true), level(false)], [Severity::Failure, Severity::Ok].map(|of| is_old.then_some(of)));
+        }
+    }
 
     #[test]
     fn each_gap_in_podmans_set_up_has_its_cure_and_counts_only_if_podman_is_needed() {

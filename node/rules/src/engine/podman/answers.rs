@@ -56,7 +56,15 @@ impl PodmanEvent {
         matches!(self.action.as_str(), "start" | "died")
     }
 
-    pub(super) fn pod(&self) -> &str {
+    /// Returns the name of the container.
+    #[doc(hidden)]
+    pub fn name(&self) -> &str {
+        self.actor.attributes.get("name").map_or("", String::as_str)
+    }
+
+    /// Returns the id of the container's pod; empty outside a pod.
+    #[doc(hidden)]
+    pub fn pod(&self) -> &str {
         self.actor.attributes.get("podId").map_or("", String::as_str)
     }
 
@@ -86,6 +94,49 @@ pub struct PodmanEntry {
     pub(super) state: String,
     #[serde(rename = "Status")]
     health: String,
+}
+
+impl PodmanEntry {
+    /// Returns whether the container holds the namespace of a pod.
+    #[doc(hidden)]
+    pub fn holds_pod(&self) -> bool {
+        self.is_infra
+    }
+
+    /// Gives an infra container the labels of its pod.
+    #[doc(hidden)]
+    pub fn add_pod_labels(&mut self, pods: &[PodmanPod]) {
+        let own = pods.iter().filter(|pod| self.is_infra && pod.id == self.pod);
+        self.labels.extend(own.flat_map(|pod| pod.labels.clone()));
+    }
+}
+
+/// Answer of `GET /libpod/pods/ID/json`, and entry of `GET /libpod/pods/json`.
+#[doc(hidden)]
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+pub struct PodmanPod {
+    id: String,
+    /// Name.
+    pub name: String,
+    /// Labels. `podman pod create` copies them to the infra container, and `podman kube play` to the other containers.
+    #[serde(deserialize_with = "nullable")]
+    pub labels: Labels,
+    #[serde(deserialize_with = "nullable")]
+    containers: Vec<PodMember>,
+}
+
+#[derive(Debug, Default, Deserialize)]
+#[serde(rename_all = "PascalCase", default)]
+struct PodMember {
+    id: String,
+}
+
+impl PodmanPod {
+    /// Returns the ids of all containers.
+    pub fn members(&self) -> impl Iterator<Item = &str> {
+        self.containers.iter().map(|member| member.id.as_str())
+    }
 }
 
 /// Answer of `GET /libpod/containers/ID/json`.
@@ -136,6 +187,8 @@ struct RunHealth {
 struct RunConfig {
     #[serde(deserialize_with = "nullable")]
     labels: Labels,
+    #[serde(deserialize_with = "nullable")]
+    annotations: Labels,
     #[serde(deserialize_with = "nullable")]
     exposed_ports: BTreeMap<String, IgnoredAny>,
 }
@@ -219,6 +272,10 @@ impl PodmanContainer {
 
         let ports = self.network_settings.ports.iter();
         ports.flat_map(|(inside, all)| all.iter().flatten().filter_map(move |outside| parse(inside, outside))).collect()
+    }
+
+    pub(super) fn annotations(&self) -> &Labels {
+        &self.config.annotations
     }
 
     pub(super) fn is_on(&self, network: &str) -> bool {

@@ -22,6 +22,9 @@ use crate::containers::table::Event;
 use crate::containers::volumes;
 use crate::engine::stopped::{max_retained, stop_time};
 
+/// Starts of the labels that podman itself gives to the containers of a pod.
+const PODMAN_LABELS: [&str; 2] = ["PODMAN_SYSTEMD_UNIT", "io.containers.autoupdate"];
+
 /// A container with a namespace of its own, as podman has described it.
 #[derive(Debug)]
 pub struct PodmanInspection {
@@ -93,6 +96,22 @@ impl PodmanInspection {
         )
     }
 
+    /// Returns a warning if a running container has labels of Pontoon only as annotations, as is usual in Kubernetes.
+    /// `name` and `labels` are those of the container, or of its pod.
+    #[doc(hidden)]
+    pub fn annotation_notice(&self, name: &str, labels: &Labels) -> Option<Notice> {
+        let keys = self.all().filter(|own| own.is_running()).flat_map(|own| own.annotations().keys());
+        let unread: BTreeSet<_> = keys.filter(|key| is_meant_for_pontoon(key) && !labels.contains_key(*key)).collect();
+
+        (!unread.is_empty()).then(|| {
+            let cure = "write them as labels: in metadata.labels of the pod, or with --label";
+            Notice::new(
+                format!("{name} has the annotations {:?}, which Pontoon does not read", Vec::from_iter(unread)),
+                cure,
+            )
+        })
+    }
+
     /// Returns the worst health. An ended member counts only with a health check, because it may have been a job.
     fn health(&self) -> Option<Health> {
         let members = self.members.iter().filter(|member| member.is_running() || member.has_health_check());
@@ -105,6 +124,15 @@ impl PodmanInspection {
     fn all(&self) -> impl Iterator<Item = &PodmanContainer> {
         self.members.iter().chain([&self.container])
     }
+}
+
+/// Returns the labels of a pod's member that may be copies of the pod's, and that the infra container lacks.
+#[doc(hidden)]
+pub fn possible_pod_labels(mut member: Labels, image: &Labels, infra: &Labels) -> Labels {
+    let is_podmans = |key: &str| PODMAN_LABELS.iter().any(|start| key.starts_with(start));
+
+    member.retain(|key, value| !is_podmans(key) && image.get(key) != Some(value) && !infra.contains_key(key));
+    member
 }
 
 /// Returns the event for a row whose container podman does not know. A running container stays until its namespace is
