@@ -1,15 +1,18 @@
 //! The sources of a restricted container's name servers. The chosen server answers [`ANSWERED`], and the host's [`PAY`].
 
 use std::fs;
-use std::net::{IpAddr, Ipv4Addr};
+use std::io::{Read, Write};
+use std::net::{IpAddr, Ipv4Addr, TcpListener};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver};
+use hickory_proto::rr::RecordType;
+use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver, question};
 use pontoon_tests::lab::far_side::public;
 use pontoon_tests::lab::{
     Cluster, Container, EngineKind, FarSide, IMAGE, LAN_INTERFACE, Netns, OUTSIDE, ROUTER, Software,
 };
 use pontoon_tests::refusal::fails_as;
+use pontoon_tests::wait_for;
 use serde_json::json;
 
 use super::{ENFORCE, REFUSED, SOON, create_network, start, tcp, udp, with_far_side};
@@ -107,8 +110,65 @@ fn the_cni_file_chooses_the_servers_and_the_status_names_a_replaced_one() -> Res
         opens(&netns, ROUTER, PAY)?;
         warns(cluster, 0, &["untold", &ROUTER.to_string(), &OUTSIDE.to_string(), "nameservers"])?;
 
+        cluster.engine(0).docker("rm -f untold")?;
         call.run("DEL")?;
         is_quiet(cluster, 0)
+    })
+}
+
+/// Returns a query for [`NAME`] as it is, with a signature, as a zone transfer, and as an update.
+fn messages() -> Result<[Vec<u8>; 4]> {
+    let plain = question(NAME, RecordType::A)?.to_vec()?;
+    let mut signed = [&plain[..], b"\x03key\0\0\xfa\0\xff\0\0\0\0\0\x01!"].concat();
+    signed[11] = 1;
+    let mut update = plain.clone();
+    update[2] = 5 << 3;
+
+    Ok([plain, signed, question(NAME, RecordType::AXFR)?.to_vec()?, update])
+}
+
+#[test]
+fn signed_queries_transfers_and_updates_reach_only_a_server_with_a_rule() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        let server = cluster.router().enter(|| Ok(TcpListener::bind((ROUTER, 53))?))?;
+        server.set_nonblocking(true)?;
+        cluster.cli(0).run(&format!("network create shop {ENFORCE}"))?;
+
+        // Returns the server's end of the connection, or else pontoond has answered.
+        let send = |netns: &Netns, message: &[u8]| {
+            let framed = [&u16::try_from(message.len())?.to_be_bytes()[..], message].concat();
+            let mut client = DnsClient::of_server(netns.clone(), ROUTER.into(), SOON)?.connect()?;
+            client.write_all(&framed)?;
+            client.set_nonblocking(true)?;
+
+            let called = wait_for("the server's connection, or an answer", SOON, || match server.accept() {
+                Ok((called, _)) => Ok(Some(called)),
+                Err(_) => Ok(client.peek(&mut [0]).map(|_| None)?),
+            })?;
+            let Some(mut called) = called else { return Ok(false) };
+
+            let mut received = vec![0; framed.len()];
+            called.set_read_timeout(Some(SOON))?;
+            called.read_exact(&mut received)?;
+            ensure!(received == framed, "the message has changed");
+            Ok(true)
+        };
+
+        let with_server = format!("pontoon.allow-out={ROUTER}:53");
+        for (name, labels, expected) in [
+            ("allowed", with_server.clone(), [false, true, true, true]),
+            ("forbidden", format!("pontoon.allow-out={RULE}"), [false; 4]),
+            // docs/known-issues.md advises this label for a container that redirects its own queries.
+            ("uncaught", format!("{with_server};pontoon.dns=false"), [true; 4]),
+        ] {
+            let netns = start(cluster.engine(0), name, "--net none", "")?;
+            let container = Container { name: name.to_owned(), netns, host: 0 };
+            cluster.cni(&container, "shop").with_args(&labels).add()?;
+
+            let arrived = messages()?.iter().map(|own| send(&container.netns, own)).collect::<Result<Vec<bool>>>()?;
+            ensure!(arrived == expected, "{name}: {arrived:?}");
+        }
+        Ok(())
     })
 }
 

@@ -31,6 +31,10 @@ const EDNS_UDP_BYTES: u16 = 4096;
 const MAX_LABEL_BYTES: u8 = 63;
 /// Length of the type and the class that end a question, in bytes.
 const TYPE_AND_CLASS_BYTES: usize = 4;
+/// Place of the three numbers of records in a header.
+const RECORD_COUNTS: usize = 6;
+/// Name and type of the record with the options of EDNS (RFC 6891, section 6.1.2).
+const OPTIONS_START: [u8; 3] = [0, 0, 41];
 
 // The third byte of a header (RFC 1035, section 4.1.1).
 const FLAG_RESPONSE: u8 = 0x80;
@@ -173,6 +177,21 @@ pub(super) fn read_caught(message: &[u8]) -> Option<Query> {
         query.subject = None;
     }
     Some(query)
+}
+
+/// Returns whether only the called server can answer a message: an update, a zone transfer, or a query with a record
+/// besides its options, such as a signature.
+pub(super) fn is_for_its_server(message: &[u8]) -> bool {
+    let Some(question) = question(message) else { return false };
+    let (header, rest) = message.split_at(HEADER_BYTES);
+
+    let wanted = &question[question.len() - TYPE_AND_CLASS_BYTES..];
+    let is_transfer = RecordType::from(u16::from_be_bytes([wanted[0], wanted[1]])) == RecordType::AXFR;
+    let records: u32 =
+        header[RECORD_COUNTS..].chunks(2).map(|count| u32::from(count[0]) << 8 | u32::from(count[1])).sum();
+    let has_options = rest[question.len()..].starts_with(&OPTIONS_START);
+
+    header[2] & OP_CODE_MASK != 0 || is_transfer || records > u32::from(has_options)
 }
 
 /// Returns the records for a query; `None` if no container matches, so the query must be forwarded.

@@ -106,6 +106,15 @@ impl OutsideNames {
         Some(response.for_client(message).map_or_else(failure, |bytes| Reaction::Answer(bytes, AnswerKind::PassedOn)))
     }
 
+    /// Returns whether a server is on a network of the container, or has a rule. The filter still judges each packet.
+    pub(super) fn may_call(&self, server: IpAddr, rights: &Rights) -> bool {
+        let (endpoint, is_inside) = self.lookups.with_endpoints(|view, own| {
+            let is_inside = servers(view, own, &[server], &[]).iter().any(|server| server.is_inside);
+            (own.iter().find(|own| own.is_up()).map(|own| own.id), is_inside)
+        });
+        is_inside || endpoint.is_some_and(|endpoint| self.has_rule_for(endpoint, server, rights))
+    }
+
     /// Returns the allowed names that a query stands for: its own name, and the names whose aliases lead there. The type
     /// has no influence, because musl forgets the addresses of one family after "no such name" for the other family.
     async fn allowed_as(
@@ -144,12 +153,16 @@ impl OutsideNames {
         let name = query.message.queries[0].name();
         let Ok(address) = name.parse_arpa_name().map(|prefix| prefix.addr()) else { return false };
 
+        // Any other spelling of the address could carry data.
+        Name::from(address) == *name && self.has_rule_for(endpoint, address, rights)
+    }
+
+    fn has_rule_for(&self, endpoint: EndpointId, address: IpAddr, rights: &Rights) -> bool {
         let egress = &self.lookups.names.egress;
         let names = egress.names_of(endpoint, address);
         let to = Destination { address, zone: egress.surroundings().zone(address), names: &names };
 
-        // Any other spelling of the address could carry data.
-        Name::from(address) == *name && rights.rules_at(to).next().is_some()
+        rights.rules_at(to).next().is_some()
     }
 
     /// Returns the servers to ask. In an audit, there are none if other servers would answer without the audit.

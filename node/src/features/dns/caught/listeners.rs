@@ -22,7 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::fallback::{after_denial, host_server, on_bridges};
 use crate::features::dns::answer::{
-    Query, Reaction, Transport, answer, answer_addresses, read, read_caught, refusal, server_failure,
+    Query, Reaction, Transport, answer, answer_addresses, is_for_its_server, read, read_caught, refusal, server_failure,
 };
 use crate::features::dns::counts::{AnswerKind, Counts};
 use crate::features::dns::forwarder::QUERY_TIMEOUT;
@@ -136,8 +136,8 @@ impl CaughtDns {
         Some(answer(&query, transport, records))
     }
 
-    /// Returns the reaction to a message that the view does not answer, for a restricted container. `None`, unless the
-    /// rules are enforced: the message must be forwarded.
+    /// Returns the reaction to a message that the view does not answer, for a restricted container. `None`: the
+    /// message must be forwarded. Under enforced rules, it then leaves from the container, and so meets the filter.
     async fn respond_restricted(
         &self,
         message: &[u8],
@@ -146,6 +146,11 @@ impl CaughtDns {
     ) -> Option<Reaction> {
         let rights = self.lookups.rights()?;
         let is_enforced = rights.mode == PolicyMode::Enforce;
+        let may_call = |server| self.outside.may_call(server, &rights);
+        if is_for_its_server(message) && (!is_enforced || called.is_some_and(may_call)) {
+            return None;
+        }
+
         let query = match read(message) {
             Ok(query) if is_enforced || query.message.metadata.recursion_desired => query,
             Err(reaction) if is_enforced => return Some(reaction),
@@ -172,9 +177,18 @@ impl CaughtDns {
         host_server(&self.lookups, called).await.is_none().then_some(called)
     }
 
+    fn is_enforced(&self) -> bool {
+        self.lookups.rights().is_some_and(|rights| rights.mode == PolicyMode::Enforce)
+    }
+
+    /// Returns the server to ask from the host after a denial. The filter would not see that query.
+    async fn after_denial(&self, called: IpAddr, query: &[u8], response: &[u8]) -> Option<SocketAddr> {
+        after_denial(&self.lookups, called, query, response).await.filter(|_| !self.is_enforced())
+    }
+
     async fn wait_enforced(&self) {
         let mut changes = self.lookups.member.changes();
-        while self.lookups.rights().is_none_or(|rights| rights.mode != PolicyMode::Enforce) {
+        while !self.is_enforced() {
             changed(&mut changes).await;
         }
     }
@@ -197,6 +211,9 @@ impl CaughtDns {
     async fn upstream(&self, protocol: Protocol, client: SocketAddr) -> io::Result<(Socket, SocketAddr)> {
         let (inside, called) = self.about_flow(protocol, client, Catch::upstream).await?;
         let Some(server) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
+        if self.is_enforced() {
+            return Err(io::ErrorKind::PermissionDenied.into());
+        }
         Ok((host_socket(server, inside.r#type()?)?, server))
     }
 
@@ -237,7 +254,7 @@ impl CaughtDns {
             let called = sent.socket.peer_addr()?;
             let mut bytes = receive_datagram(&sent.socket).await?;
 
-            if let Some(server) = after_denial(&self.lookups, called.ip(), &query, &bytes).await {
+            if let Some(server) = self.after_denial(called.ip(), &query, &bytes).await {
                 bytes = receive_datagram(&send_datagram(host_socket(server, Type::DGRAM)?, server, &query)?).await?;
             }
             io::Result::Ok(Reaction::Answer(bytes, AnswerKind::PassedOn))
@@ -283,7 +300,7 @@ impl CaughtDns {
     async fn exchange(&self, server: &mut TcpStream, query: &[u8]) -> io::Result<Vec<u8>> {
         let called = server.peer_addr()?;
         let bytes = exchange(server, query).await?;
-        let Some(outside) = after_denial(&self.lookups, called.ip(), query, &bytes).await else { return Ok(bytes) };
+        let Some(outside) = self.after_denial(called.ip(), query, &bytes).await else { return Ok(bytes) };
 
         let mut outside = timeout(CONNECT_TIMEOUT, TcpStream::connect(outside)).await??;
         exchange(&mut outside, query).await
@@ -357,9 +374,10 @@ impl NameServer for CaughtDns {
         self.count(AnswerKind::PassedOn, since);
 
         // The socket can be one of the host, which the filter does not see.
+        let is_of_host = self.called(Protocol::Tcp, client).await != Some(server.peer_addr()?.ip());
         tokio::select! {
             ended = splice(&mut connection.stream, server) => ended?,
-            () = self.wait_enforced() => {}
+            () = self.wait_enforced(), if is_of_host => {}
         }
         Ok(Reaction::Nothing)
     }
