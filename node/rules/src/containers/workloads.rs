@@ -12,6 +12,7 @@ use pontoon_model::workload::Workload;
 
 use super::details::Details;
 use super::facts::RunningContainer;
+use super::labels::comments::SWALLOWED_LABEL;
 use super::labels::keys::{ALLOW_LABEL, PREFIX, SERVICE_LABEL};
 use super::labels::meaning::check_level;
 use super::labels::values::ContainerLabels;
@@ -57,7 +58,7 @@ pub fn has_own_labels(details: &Details) -> bool {
     details.endpoints().map(|endpoint| &endpoint.container.labels).any(|labels| {
         !labels.inherited.is_empty()
             || ContainerLabels::concern_pontoon(&labels.effective)
-            || labels.effective.contains_key(DATA_LABEL)
+            || [DATA_LABEL, SWALLOWED_LABEL].iter().any(|key| labels.effective.contains_key(*key))
     })
 }
 
@@ -188,6 +189,7 @@ fn needed_labels(all: &Labels, used_keys: Option<&BTreeSet<String>>) -> Labels {
     let is_needed = |key: &str| key.starts_with(PREFIX) || used_keys.is_some_and(|keys| keys.contains(key));
     let mut needed: Labels =
         all.iter().filter(|(key, _)| is_needed(key)).map(|(key, value)| (key.clone(), value.clone())).collect();
+    copy_label(all, &mut needed, SWALLOWED_LABEL);
 
     // Other hosts must tell the projects of a service apart.
     if needed.contains_key(SERVICE_LABEL) {

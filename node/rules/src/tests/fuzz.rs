@@ -65,6 +65,7 @@ fn fuzz_allow_label() {
         "label=env=prod,\n  alias=API:53/udp,8000-8100,icmp\noutside:443",
         "# db:80; any:all\n*:ping // for now",
         "label=room=hall #2, label=url=http://a#b:80",
+        "web:80, 443, label=env=prod,db:81 label=role=job:82 any:83,",
     ];
     let rules_of = |text: &str| Vec::from_iter(allow::parse(&stored(ALLOW_LABEL, text)).flatten());
 

@@ -263,7 +263,7 @@ fn a_comment_or_half_a_rule_allows_nothing() {
         ("# db:80; any:all\nweb:80", "name=web"),
         ("#db,cache:80\nweb:80 # not; any:all", "name=web"),
         ("label=env=prod,\n  web:80", "label=env=prod name=web"),
-        ("db:80,\nweb:80", "name=web"),
+        ("db:,\nweb:80", "name=web"),
         ("label=room=hall #2, label=url=http://a#b:80", "label=room=hall #2 label=url=http://a#b"),
     ] {
         let rules = stored(ALLOW_LABEL, text);

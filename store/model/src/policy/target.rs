@@ -49,6 +49,10 @@ fn parse(text: &str) -> Result<Target, String> {
     match text {
         "internet" => Ok(Target::Internet),
         "host" => Ok(Target::Host),
+        "*" => Err("a star needs a domain, so write \"internet\" for all names".to_owned()),
+        _ if let Some(Ok(name)) = text.strip_prefix('.').map(parse_name) => {
+            Err(format!("a name cannot begin with a dot, so write \"*.{name}\" and \"{name}\" as two rules"))
+        }
         _ if let Some(prefix) = parse_prefix(text) => check_prefix(prefix).map(Target::Prefix),
         _ if let Some(parent) = text.strip_prefix("*.") => parse_name(parent).map(Target::Wildcard),
         _ if text.contains('.') => parse_name(text).map(Target::Name),
@@ -146,7 +150,8 @@ mod tests {
     fn a_doubtful_target_is_refused_with_its_reason() {
         for (written, reason) in [
             ("", "each part"),
-            ("*", "a star"),
+            ("*", "write \"internet\""),
+            (".example.com", "write \"*.example.com\" and \"example.com\""),
             ("*example.com", "a star"),
             ("intenet", "needs a dot"),
             ("https://example.com", "cannot have ':'"),

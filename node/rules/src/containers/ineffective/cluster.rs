@@ -1,11 +1,18 @@
 //! Warnings about labels without effect in the cluster's state.
 
-use pontoon_model::object::{Network, Node};
+use std::collections::BTreeSet;
+
+use pontoon_model::object::{Labels, Network, Node};
+use pontoon_model::policy::Peers;
+use pontoon_model::selector::{Selector, Term};
 use pontoon_model::state::State;
 use pontoon_proto::{ShellCommand, value};
 
 use crate::cluster::notice::Notice;
-use crate::containers::labels::keys::{ALLOW_ROUTERS, KeyPlace, ONE_INTERFACE, PREFIX, is_fulfilled};
+use crate::containers::candidates::NO_LABELS;
+use crate::containers::labels::allow;
+use crate::containers::labels::comments::SWALLOWED_LABEL;
+use crate::containers::labels::keys::{ALLOW_LABEL, ALLOW_ROUTERS, KeyPlace, ONE_INTERFACE, PREFIX, is_fulfilled};
 use crate::containers::workloads::{describe, labelled};
 
 /// Returns a warning for each mistyped or misplaced label. An engine tells a network's labels too late for a refusal.
@@ -14,7 +21,7 @@ pub fn idle_label_notices(state: &State) -> impl Iterator<Item = Notice> {
     let of_networks = state.networks.values().flat_map(of_network);
     let of_nodes = state.nodes.values().flat_map(|node| of_node(state, node));
 
-    of_networks.chain(of_nodes).chain(of_attached_containers(state))
+    of_networks.chain(of_nodes).chain(of_attached_containers(state)).chain(of_lists(state))
 }
 
 /// Returns the warnings about the labels of a network.
@@ -73,4 +80,45 @@ fn of_attached_containers(state: &State) -> impl Iterator<Item = Notice> {
             )
         })
     })
+}
+
+/// Returns the warnings about well-formed lists that may lack an entry of their writer.
+fn of_lists(state: &State) -> BTreeSet<Notice> {
+    let mut found = BTreeSet::new();
+
+    for (endpoint, labels) in labelled(state).into_iter().filter(|(endpoint, _)| endpoint.is_up()) {
+        let notices = of_comment(labels).into_iter().chain(of_doubtful_terms(state, labels));
+        found.extend(notices.map(|notice| notice.after(&format!("{}:", describe(state, endpoint)))));
+    }
+    found
+}
+
+fn of_comment(labels: &Labels) -> Option<Notice> {
+    let (key, entry) = labels.get(SWALLOWED_LABEL)?.split_once(' ')?;
+
+    Some(Notice::new(
+        format!("label {key}: {entry:?} has no effect, because the comment before it reaches to the end of the line"),
+        "end each comment with a line break, in YAML with | in place of >; or remove that entry from the comment",
+    ))
+}
+
+/// Returns a warning for each term of [`ALLOW_LABEL`] that looks like a mistake, and selects no container.
+fn of_doubtful_terms(state: &State, labels: &Labels) -> Vec<Notice> {
+    let selects = |term: &Term| {
+        let selector = Selector(vec![term.clone()]);
+        state.endpoints.values().any(|endpoint| {
+            let labels = state.workload(endpoint).map_or(&NO_LABELS, |workload| &workload.labels);
+            selector.matches(&endpoint.name, &endpoint.aliases, labels)
+        })
+    };
+
+    let rules = labels.get(ALLOW_LABEL).into_iter().flat_map(|text| allow::parse(text).flatten());
+    let terms =
+        rules.flat_map(|rule| if let Peers::Selected(Selector(terms)) = rule.clients { terms } else { Vec::new() });
+    let notices = terms.filter_map(|term| {
+        let doubt = allow::doubt_about(&term).filter(|_| !selects(&term))?;
+        let evidence = format!("label {ALLOW_LABEL}: {:?} selects no container: {doubt}", term.to_string());
+        Some(Notice::new(evidence, doubt.hint))
+    });
+    notices.collect()
 }
