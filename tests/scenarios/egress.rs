@@ -9,6 +9,7 @@ mod lapses;
 mod model;
 mod name_servers;
 mod names;
+mod pasted;
 mod reconnections;
 mod resolvers;
 mod seeded;

@@ -44,8 +44,9 @@ use pontoon_rules::containers::seen::Observation;
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::diagnosis::verdict::Reach;
-use pontoon_rules::diagnosis::warnings::Warning;
+use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::features::egress::aliases::Alias;
+use pontoon_rules::features::egress::idle;
 use pontoon_rules::features::egress::learned::Received;
 use pontoon_rules::features::egress::ports::{SeenPort, Sender, has_restricted};
 use pontoon_rules::features::egress::rights::{Rights, mode_of};
@@ -74,6 +75,7 @@ use crate::kernel::{self, HostKernel, OutboundFilter};
 use crate::member::Member;
 use crate::member::feature::{Concern, Feature, Start, on_thread};
 use crate::member::tasks::Tasks;
+use crate::member::warnings::coded;
 use crate::requests::request_of;
 
 /// Folder of the files, in the data folder. It outlasts a rejoin, as Docker's containers and their ports do.
@@ -170,12 +172,15 @@ impl Feature for Egress {
         self.refresh().await;
     }
 
-    fn warnings(&self, _member: &Member, _reach: &Reach<'_>, concern: Concern) -> Vec<Warning> {
+    fn warnings(&self, _member: &Member, reach: &Reach<'_>, concern: Concern) -> Vec<Warning> {
         if concern == Concern::Cluster {
-            return Vec::new();
+            return coded(Code::EgressRule, idle::notices(reach.place.state, |_| true)).collect();
         }
 
         let mut warnings = Vec::from_iter(self.problems().into_iter().map(|problem| problem.warning));
+        for container in self.known.lock().containers.values() {
+            warnings.extend(coded(Code::EgressRule, container.facts.idle_notices(&container.learned)));
+        }
         warnings.sort_by_key(|warning| warning.code);
         warnings
     }

@@ -116,6 +116,7 @@ codes! {
     PodmanAnnotation = "podman_annotation": "An annotation in podman has no effect",
     CniChain = "cni_chain": "A chained CNI plugin cannot work",
     NameHidden = "name_hidden": "A hosts file of nerdctl hides a name",
+    EgressRule = "egress_rule": "An egress rule does not open what it names",
 }
 
 impl Code {

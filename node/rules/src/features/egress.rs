@@ -6,10 +6,13 @@
 //! - `ports`: the ports of the gateway bridges that the filter binds or holds
 //! - `learned`: the addresses that a container has received for names
 //! - `aliases`: the names to which these answers have led
+//! - `idle`: well-formed rules that do not open what their writer expects
 //! - `drops`: refusals by name, and the rules that would allow them
 
 pub mod aliases;
 pub mod drops;
+#[doc(hidden)]
+pub mod idle;
 pub mod learned;
 pub mod ports;
 pub mod rights;

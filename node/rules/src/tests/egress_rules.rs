@@ -1,15 +1,22 @@
 //! The meaning of egress rules, their label, and the warnings about both.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use pontoon_model::command::Command;
 use pontoon_model::fixtures::world::{World, with_subnets};
 use pontoon_model::level::EGRESS_RULES;
 use pontoon_model::policy::{CreateRule, Peers, PolicyMode, SetPolicyMode, Traffic};
+use pontoon_model::time::Timestamp;
 
 use super::labels::{run, stored};
 use super::*;
 use crate::cluster::rejoin;
 use crate::containers::labels::allow_out;
 use crate::containers::labels::keys::ALLOW_OUT_LABEL;
+use crate::features::egress::idle;
+use crate::features::egress::learned::{Learned, Received};
+use crate::features::egress::ports::Restricted;
 use crate::features::egress::rights::{Destination, Rights};
 use crate::features::egress::surroundings::{Surroundings, Zone};
 use crate::features::policy::{audited, check_enforceable, check_level, warnings};
@@ -210,5 +217,72 @@ fn nat64_leads_to_the_zone_of_its_ipv4_address() {
         ("198.51.100.1", Zone::Internet),
     ] {
         assert_eq!(surroundings.zone(format!("64:ff9b::{ipv4}").parse().unwrap()), zone, "{ipv4}");
+    }
+}
+
+#[test]
+fn a_target_that_cannot_be_meant_is_named_in_a_label_and_in_a_command() {
+    for (target, cure) in [
+        ("0.0.0.0/0", "internet, or else 0.0.0.0/1 and 128.0.0.0/1"),
+        ("[::/0]", "internet, or else [::/1] and [8000::/1]"),
+        ("0.0.0.0", "internet or host"),
+        ("127.0.0.1", "the target host"),
+        ("[::1]", "the target host"),
+        ("localhost.", "the target host"),
+        ("10.9.0.5", "connect the client"),
+        ("0.0.0.0/1", ""),
+        ("10.0.0.0/8", ""),
+    ] {
+        let (mut world, network) = World::with_network();
+        world.network(with_subnets("back", &["10.9.0.0/24"]));
+        start(&mut world, &network, "job", &format!("{target}:80"));
+        allow(&mut world, &network, "job", target);
+
+        let found = idle::notices(&world.state, |_| true);
+        assert_eq!(found.len(), if cure.is_empty() { 0 } else { 2 }, "{target}: {found:?}");
+        assert!(found.iter().all(|notice| notice.evidence.contains(target) && notice.cure.contains(cure)), "{found:?}");
+
+        allow(&mut world, &network, "any", "internet");
+        assert_eq!(idle::notices(&world.state, |_| true).is_empty(), cure.is_empty() || target.contains("/0"));
+    }
+}
+
+#[test]
+fn a_label_of_a_container_without_a_way_out_is_named() {
+    let (mut world, network) = World::with_network();
+    start(&mut world, &network, "job", "pay.example:443");
+    world.state.networks.get_mut(&network.id).unwrap().internal = true;
+
+    let found = Vec::from_iter(idle::notices(&world.state, |_| true));
+    assert!(matches!(&found[..], [only] if only.evidence.ends_with("only internal networks")), "{found:?}");
+}
+
+#[test]
+fn a_name_with_only_closed_addresses_is_named_until_a_rule_opens_one() {
+    let host = ["192.0.2.1".parse().unwrap()].into();
+    let surroundings = Arc::new(Surroundings::new(&State::default(), host, Vec::new()));
+
+    for (label, addresses, cure) in [
+        ("git.example.net:3000", "192.0.2.1", "host:3000"),
+        ("git.example.net:3000; host:9100", "192.0.2.1", "host:3000"),
+        ("git.example.net:3000; host:3000", "192.0.2.1", ""),
+        ("git.example.net:all; 192.0.2.0/24:22", "192.0.2.1", ""),
+        ("git.example.net:icmp; host:3000", "192.0.2.1", ""),
+        ("git.example.net:3000", "192.0.2.1 198.51.100.1", ""),
+        ("git.example.net:53/udp", "fe80::1", "[fe80::1]:53/udp"),
+        ("git.example.net:80", "127.0.1.1", "/etc/hosts"),
+        ("*.example.net:80,443", "192.168.1.2 192.168.1.3", "git.example.net:80,443"),
+        ("*.example.net:80; git.example.net:443", "192.168.1.2", ""),
+        ("internet:80; other.example.net:80", "192.168.1.2", ""),
+    ] {
+        let mut learned = Learned::default();
+        learned.follow(&Arc::new(rights(label)), &surroundings);
+        for address in addresses.split(' ') {
+            learned.add(Received::new("git.example.net", address.parse().unwrap(), Duration::ZERO, Timestamp(0)));
+        }
+
+        let found = Restricted::default().idle_notices(&learned);
+        assert_eq!(found.len(), usize::from(!cure.is_empty()), "{label}: {found:?}");
+        assert!(found.iter().all(|notice| notice.cure.ends_with(cure)), "{label}: {found:?}");
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pontoon_proto::v1::policy_service_server::PolicyService;
 use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::dataplane::fast_path::VERDICT_LIFE;
+use pontoon_rules::features::egress::idle;
 use pontoon_rules::features::multicast::hosts;
 use pontoon_rules::features::policy::{Policy, RuleKind, merge_drops, notices, suggestions};
 use pontoon_store::model::command::{Command, Outcome};
@@ -91,6 +92,7 @@ impl PolicyService for PolicyApi {
 
         let mut policies = Vec::new();
         let mut warnings = Vec::from_iter(notices(&state, is_wanted).iter().map(ToString::to_string));
+        warnings.extend(idle::notices(&state, is_wanted).iter().map(ToString::to_string));
         for network in state.networks.values().filter(|network| is_wanted(network)) {
             let policy = Policy::of(&state, network, &facts, &BTreeSet::new());
             let (view, unmatched) = policy.view(|_| true);
@@ -175,6 +177,7 @@ impl PolicyApi {
         let Outcome::PolicyRule(created) = outcome else { return Err(DaemonError::unexpected(&outcome).into()) };
 
         let mut answer = view(&member, network, |rule| rule.id == created.id).await?;
+        answer.warnings.extend(idle::of_command(&member.replica(), &created).map(|notice| notice.to_string()));
         if let Some((v1::PolicyMode::Off, _)) = mode_and_rules(&answer, kind) {
             let setting = kind.setting();
             let cure = format!("run {}", kind.mode_command(network, PolicyMode::Enforce));

@@ -13,8 +13,10 @@ use pontoon_model::policy::Traffic;
 use pontoon_model::time::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use super::idle;
 use super::rights::Rights;
 use super::surroundings::Surroundings;
+use crate::cluster::notice::Notice;
 
 /// Maximum number of addresses of a container. An address counts once for each of its names.
 pub const MAX_ADDRESSES: usize = 4096;
@@ -162,6 +164,19 @@ impl Learned {
             opened.entry(*address).or_default().extend(&entry.opens);
         }
         opened
+    }
+
+    /// Returns a warning for each rule with a name whose latest answers have opened no address.
+    pub(super) fn idle_notices(&self, container: &str) -> Vec<Notice> {
+        let latest = || self.entries.iter().filter(|(_, entry)| entry.need != Need::Replaced);
+        let open =
+            BTreeSet::from_iter(latest().filter(|(_, entry)| !entry.opens.is_empty()).map(|((_, name), _)| name));
+
+        let mut closed = BTreeMap::<_, Vec<_>>::new();
+        for ((address, name), _) in latest().filter(|((_, name), _)| !open.contains(name)) {
+            closed.entry(name).or_default().push(*address);
+        }
+        idle::of_answers(container, &self.rights, &self.surroundings, closed)
     }
 
     /// Returns whether [`Self::review`] is due. Near the limit, each new answer counts.

@@ -93,6 +93,11 @@ impl Rights {
         self.permits.contains_key(&Target::Internet) || targets.any(|target| self.permits.contains_key(&target))
     }
 
+    /// Returns the rules that have a name as their target, or a wildcard for the name.
+    pub(super) fn rules_of_name(&self, name: &str) -> impl Iterator<Item = (&Target, &Permit)> {
+        self.rules_with(name_targets(name, Zone::Internet))
+    }
+
     /// Returns the traffic that the answer for a name opens at an address in `zone`.
     pub fn opened_by(&self, name: &str, zone: Zone) -> BTreeSet<Traffic> {
         let permits = name_targets(name, zone).filter_map(|target| self.permits.get(&target)).flatten();
@@ -114,7 +119,11 @@ impl Rights {
             Zone::Reserved | Zone::Private => None,
         };
 
-        let ruled = by_name.chain(prefixes).chain(by_zone).filter_map(|target| self.permits.get_key_value(&target));
+        self.rules_with(by_name.chain(prefixes).chain(by_zone))
+    }
+
+    fn rules_with(&self, targets: impl Iterator<Item = Target>) -> impl Iterator<Item = (&Target, &Permit)> {
+        let ruled = targets.filter_map(|target| self.permits.get_key_value(&target));
         ruled.flat_map(|(target, permits)| permits.iter().map(move |permit| (target, permit)))
     }
 }

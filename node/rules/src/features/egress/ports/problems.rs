@@ -8,7 +8,7 @@ use crate::cluster::notice::Notice;
 use crate::containers::seen::Observation;
 use crate::dataplane::gateway::DOCKER_GATEWAY;
 use crate::dataplane::outer::name_beside;
-use crate::features::egress::learned::MAX_ADDRESSES;
+use crate::features::egress::learned::{Learned, MAX_ADDRESSES};
 
 /// An interface with a default route that leads out of its sandbox.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -60,6 +60,12 @@ impl Restricted {
             self.bypass(&format!("{ifname:?}, on {network}"), "disconnect the container from that network")
         };
         others.map(problem).collect()
+    }
+
+    /// Returns a problem for each rule with a name that has led the container only to closed addresses.
+    #[doc(hidden)]
+    pub fn idle_notices(&self, learned: &Learned) -> Vec<Notice> {
+        learned.idle_notices(self.name())
     }
 
     /// Returns the problem of a container that has received too many addresses.
