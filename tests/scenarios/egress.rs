@@ -14,6 +14,7 @@ mod reconnections;
 mod resolvers;
 mod seeded;
 mod site;
+mod suggestions;
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, TcpStream};

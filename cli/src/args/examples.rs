@@ -92,6 +92,7 @@ const EXAMPLES: &[&str] = &[
     "pontoon expose",
     "pontoon policy mode web audit",
     "pontoon policy drops web --suggest",
+    "pontoon policy drops web --suggest --labels",
     "pontoon policy allow web --from name=api --to name=db --port 5432",
     "pontoon policy mode web enforce",
     "pontoon policy mode web enforce --egress",

@@ -60,6 +60,9 @@ pub(crate) enum PolicyCommand {
         /// Print only the commands that add the missing rules, for a shell
         #[arg(long)]
         suggest: bool,
+        /// With --suggest: print the containers' labels in place of the commands
+        #[arg(long, requires = "suggest")]
+        labels: bool,
     },
 }
 

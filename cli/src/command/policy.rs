@@ -2,8 +2,8 @@
 
 use jiff::Timestamp;
 use pontoon_proto::v1::{
-    CreateEgressRuleRequest, CreateRuleRequest, ListDropsRequest, ListPoliciesRequest, ListPoliciesResponse,
-    PolicyMode, PolicyResponse, PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
+    CreateEgressRuleRequest, CreateRuleRequest, ListDropsRequest, ListDropsResponse, ListPoliciesRequest,
+    ListPoliciesResponse, PolicyMode, PolicyResponse, PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
 };
 
 use super::line;
@@ -16,6 +16,7 @@ use crate::session::{Kind, Session, Symbol};
 
 /// An older daemon would ignore the labels of egress rules, and leave the containers open.
 pub(super) const EGRESS_RULES: Symbol = Symbol("PolicyService.SetEgressMode");
+const SUGGESTED_LABELS: Symbol = Symbol("ListDropsResponse.suggested_labels");
 
 pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
@@ -53,7 +54,17 @@ pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Out
             let answer = session.call(Kind::WORK, "removing rules", session.policies().remove_rules(request)).await?;
             print(&answer, output, id_lines)
         }
-        PolicyCommand::Drops { network, suggest } => drops(network, *suggest, session, output).await,
+        PolicyCommand::Drops { network, suggest, labels } => {
+            session.require(&[SUGGESTED_LABELS.needed_by("--labels", *labels)]).await?;
+            let answer = drops(network, session, output).await?;
+            let daemon_option = session.daemon_option.as_deref();
+
+            output.message(&answer, || match (suggest, labels) {
+                (true, true) => render::policy::labels(&answer, daemon_option),
+                (true, false) => render::policy::suggestions(&answer, daemon_option),
+                (false, _) => render::policy::drops(&answer, Timestamp::now()),
+            })
+        }
     }
 }
 
@@ -97,18 +108,18 @@ async fn list(
     Ok(answer)
 }
 
-async fn drops(network: &str, suggest: bool, session: &Session, output: &Output) -> Result<(), Failure> {
+/// Reads the refusals, and prints the warnings of the answer.
+async fn drops(network: &str, session: &Session, output: &Output) -> Result<ListDropsResponse, Failure> {
     let request = ListDropsRequest { network: network.to_owned() };
-    let answer = session.call(Kind::READ, "asking the hosts", session.policies().list_drops(request)).await?;
+    let mut answer = session.call(Kind::READ, "asking the hosts", session.policies().list_drops(request)).await?;
+
+    // As in `list`.
+    if answer.egress_mode == 0 {
+        answer.set_egress_mode(PolicyMode::Off);
+    }
 
     output.warnings(&answer.warnings);
-    output.message(&answer, || {
-        if suggest {
-            render::policy::suggestions(&answer, session.daemon_option.as_deref())
-        } else {
-            render::policy::drops(&answer, Timestamp::now())
-        }
-    })
+    Ok(answer)
 }
 
 /// Prints an answer and its warnings.

@@ -3,7 +3,7 @@
 use jiff::Timestamp;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{
-    EgressDrop, ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView,
+    EgressDrop, ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView, SuggestedLabel,
 };
 
 use super::{NONE, ago, container, list as join, name, or_none, quoted, table};
@@ -132,6 +132,22 @@ fn party(party: &Party) -> String {
 pub(crate) fn suggestions(answer: &ListDropsResponse, daemon_option: Option<&str>) -> String {
     let rules = answer.suggestions.iter().chain(&answer.egress_suggestions);
     rules.map(|rule| suggestion(&answer.network_name, rule, daemon_option)).collect()
+}
+
+/// Formats each suggested label as `KEY=VALUE`, below a comment with its containers. Commands follow for the other rules.
+pub(crate) fn labels(answer: &ListDropsResponse, daemon_option: Option<&str>) -> String {
+    let mut text =
+        String::from_iter(answer.suggested_labels.iter().map(|SuggestedLabel { containers, key, value }| {
+            let names = Vec::from_iter(containers.iter().map(|name| container(name)));
+            format!("# {}\n{key}={value}\n", names.join(", "))
+        }));
+
+    let others = &answer.suggestions_beside_labels;
+    if !others.is_empty() {
+        text.push_str("# No label can hold these rules:\n");
+        text.extend(others.iter().map(|rule| suggestion(&answer.network_name, rule, daemon_option)));
+    }
+    text
 }
 
 fn suggestion(network: &str, rule: &PolicyRule, daemon_option: Option<&str>) -> String {

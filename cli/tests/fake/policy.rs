@@ -98,6 +98,12 @@ impl PolicyService for Canned {
             egress_mode: PolicyMode::Off.into(),
             egress_drops: Vec::from_iter(has_egress.then_some(query)),
             egress_suggestions: Vec::from_iter(has_egress.then(|| egress_rule(0, "[fd00::1]"))),
+            suggested_labels: vec![SuggestedLabel {
+                containers: vec!["job-1".into(), "job-2".into()],
+                key: "pontoon.allow-out".into(),
+                value: "host:80; a.lan:443/tcp".into(),
+            }],
+            suggestions_beside_labels: Vec::from_iter(has_egress.then(|| egress_rule(0, "b.lan"))),
             mode: PolicyMode::Audit.into(),
             drops: vec![PolicyDrop { from, to, port: "53/udp".into(), packets: 3, age_ms: 150_000, allowed: false }],
             suggestions: vec![rule(0, &format!("label={}", request.network))],

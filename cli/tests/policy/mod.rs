@@ -75,6 +75,17 @@ pontoon policy allow out --from name=web --out '[fd00::1]' --port 53/udp,icmp
 }
 
 #[test]
+fn suggested_labels_stand_below_their_containers() {
+    let expected = "\
+# job-1, job-2
+pontoon.allow-out=host:80; a.lan:443/tcp
+# No label can hold these rules:
+pontoon policy allow out --from name=web --out b.lan --port 53/udp,icmp
+";
+    assert_eq!(run(&Daemon::start(), "policy drops out --suggest --labels").stdout, expected);
+}
+
+#[test]
 fn a_shell_sends_the_suggestions_unchanged_to_the_same_daemon() {
     let daemon = Daemon::start();
     let line = format!("--host {} policy drops --suggest --", daemon.socket().display());

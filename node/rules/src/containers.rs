@@ -7,6 +7,7 @@
 //! - [`runtime`]: the records of the containers of podman and CNI
 //! - [`labels`], [`compose`]: Pontoon's labels, and the labels that Docker Compose sets
 //! - `engine_ports`: ports of `docker run -p`
+//! - `generated`: names that the next run of a container will not have
 //! - [`facts`]: facts that this node knows without the cluster
 //! - [`workloads`]: labels in the cluster's state
 //! - [`single`]: the one container among rivals that serves
@@ -24,6 +25,7 @@ pub mod details;
 pub mod engine_ports;
 pub mod facts;
 pub mod former;
+pub(crate) mod generated;
 pub mod ineffective;
 pub mod inventory;
 pub mod labels;

@@ -12,6 +12,9 @@ pub(crate) const PROJECT: &str = "com.docker.compose.project";
 pub const SERVICE: &str = "com.docker.compose.service";
 /// Marks a container of `compose run`.
 pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
+/// Marks the container of a hook, such as `pre_start`. Compose 5.5 gives it the aliases of its service, but no labels of
+/// the file.
+pub(crate) const HOOK: &str = "com.docker.compose.hook";
 
 /// Returns the Compose project of a container or a network.
 #[doc(hidden)]

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::level::BLOCKS;
-use pontoon_model::object::{Endpoint, Labels};
+use pontoon_model::object::{Endpoint, Labels, Network};
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
@@ -164,9 +164,10 @@ fn used_keys(state: &State) -> BTreeMap<NetworkId, BTreeSet<String>> {
         used.entry(rule.network).or_default().extend(rule.from.keys().chain(rule.to.keys()).map(str::to_owned));
     }
 
-    // A job of `compose run` can end before the engine reports its labels, and a suggested rule must select its service.
-    for network in state.networks.values().filter(|network| network.egress_mode() != PolicyMode::Off) {
-        used.entry(network.id).or_default().insert(compose::ONE_OFF.to_owned());
+    // A job of Compose can end before the engine reports its labels, and a suggested rule must select its service.
+    let has_rules = |network: &&Network| network.is_policed() || network.egress_mode() != PolicyMode::Off;
+    for network in state.networks.values().filter(has_rules) {
+        used.entry(network.id).or_default().extend([compose::ONE_OFF, compose::HOOK].map(str::to_owned));
     }
 
     // Replicas have the same label, and the set lets that label be parsed once.
@@ -199,6 +200,9 @@ fn needed_labels(all: &Labels, used_keys: Option<&BTreeSet<String>>) -> Labels {
     // Other hosts must tell a job from a backend.
     if !needed.is_empty() && compose::is_one_off(all) {
         copy_label(all, &mut needed, compose::ONE_OFF);
+        copy_label(all, &mut needed, compose::SERVICE);
+    }
+    if needed.contains_key(compose::HOOK) {
         copy_label(all, &mut needed, compose::SERVICE);
     }
     needed

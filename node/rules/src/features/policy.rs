@@ -4,6 +4,7 @@
 //! - `permits`: the ports of the grants, split as the kernel needs them
 //! - `table`: rules and elements in the guard table
 //! - `drops`: refused connections by name, and the rules that would allow them
+//! - `suggested`: these rules as labels, and the warning about rules for all containers
 //! - `kind`: the differences between a policy and egress rules
 //! - `view`: the rules of both kinds and their problems, for people
 
@@ -11,6 +12,8 @@ pub(crate) mod classes;
 pub(super) mod drops;
 mod kind;
 pub(crate) mod permits;
+#[doc(hidden)]
+pub mod suggested;
 pub(crate) mod table;
 mod view;
 
@@ -35,8 +38,9 @@ use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose;
 use crate::containers::details::Details;
 use crate::containers::facts::ContainerFacts;
+use crate::containers::generated::is_generated;
 use crate::containers::labels::allow::{self, LabelRule};
-use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL};
+use crate::containers::labels::keys::{ALLOW_LABEL, MOVABLE_LABEL, SERVICE_LABEL};
 use crate::dataplane::observed::HostFacts;
 
 /// Cure for a host that cannot load the rules of policies and of multicast.
@@ -91,27 +95,63 @@ impl Identity {
         }
     }
 
-    /// Returns the term for a new rule. An alias within the container's name is the service of a compose file, and
-    /// also selects the other replicas.
+    /// Returns the term for a new rule. The term also selects the container's next run, unless the container has only a
+    /// generated name.
     pub fn selector(&self) -> String {
         match self {
-            // `compose run` gives a random name, and no alias.
-            Self::Container(.., labels)
-                if let Some(service) = labels.get(compose::SERVICE)
-                    && compose::is_one_off(labels) =>
-            {
-                format!("label={}={service}", compose::SERVICE)
-            }
-            Self::Container(name, aliases, _) => {
-                let within_name = aliases.iter().filter(|alias| *alias != name && name.contains(alias.as_str()));
-                let longest = within_name.max_by_key(|alias| alias.len());
-                format!("name={}", longest.unwrap_or(name))
+            Self::Container(name, aliases, labels) => {
+                lasting_term(name, aliases, labels).unwrap_or_else(|| format!("name={name}"))
             }
             Self::Host => Peers::Host.to_string(),
             Self::Outside => Peers::Outside.to_string(),
             Self::Group => Peers::Any.to_string(),
         }
     }
+
+    /// Returns the term for a suggested rule, which must select the next run: `any` if no other term does.
+    pub(crate) fn lasting_selector(&self) -> String {
+        match self {
+            Self::Container(name, aliases, labels) if lasting_term(name, aliases, labels).is_none() => {
+                Peers::Any.to_string()
+            }
+            _ => self.selector(),
+        }
+    }
+
+    /// Returns the value of a container's label with rules, or else an empty text. `None`: no file can give this end a
+    /// label.
+    pub(super) fn rules_label(&self, kind: RuleKind) -> Option<&str> {
+        match self {
+            Self::Container(.., labels) if !labels.contains_key(compose::HOOK) => {
+                Some(labels.get(kind.rules_label()).map_or("", String::as_str))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// Returns a term that selects a container, its replicas and its next run.
+fn lasting_term(name: &str, aliases: &[String], labels: &Labels) -> Option<String> {
+    let by_name = |name: &str| format!("name={name}");
+    let by_label = |key: &str| labels.get(key).map(|value| format!("label={key}={value}"));
+
+    // `compose run` gives a random name, and no alias.
+    if let Some(term) = by_label(compose::SERVICE).filter(|_| compose::is_one_off(labels)) {
+        return Some(term);
+    }
+
+    // An alias within the name is the service of a compose file.
+    let others = || aliases.iter().filter(|alias| *alias != name);
+    if let Some(alias) = others().filter(|alias| name.contains(alias.as_str())).max_by_key(|alias| alias.len()) {
+        return Some(by_name(alias));
+    }
+    if !is_generated(name) && !labels.contains_key(compose::HOOK) {
+        return Some(by_name(name));
+    }
+
+    let service = others().find(|alias| Some(*alias) == labels.get(compose::SERVICE));
+    let alias = service.or_else(|| others().find(|alias| !is_generated(alias)));
+    alias.map(|alias| by_name(alias)).or_else(|| by_label(compose::SERVICE)).or_else(|| by_label(SERVICE_LABEL))
 }
 
 /// All rules of a network, with its containers.

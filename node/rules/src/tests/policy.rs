@@ -266,6 +266,29 @@ fn a_job_of_compose_is_suggested_by_its_service() {
 }
 
 #[test]
+fn a_generated_name_gives_way_to_a_term_that_selects_the_next_run() {
+    let service = ("com.docker.compose.service", "api");
+    let hook = ("com.docker.compose.hook", "pre_start");
+
+    for (name, aliases, labels, expected) in [
+        ("nightly_backup", &["cron"][..], &[][..], "name=nightly_backup"),
+        ("gifted_sanderson", &["gifted_sanderson", "0123456789ab"], &[], "any"),
+        ("buildah-buildah1671711050", &[], &[], "any"),
+        ("gifted_sanderson", &["0123456789ab", "cron"], &[], "name=cron"),
+        ("gifted_sanderson", &[], &[("pontoon.service", "web")], "label=pontoon.service=web"),
+        ("unheard_of", &["front", "api"], &[service, hook], "name=api"),
+        ("shop_api_tmp417", &[], &[service], "label=com.docker.compose.service=api"),
+        ("shop-web-5f1c09aa", &["web"], &[], "name=web"),
+    ] {
+        let labels = labels.iter().map(|&(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let job = Identity::Container(name.into(), aliases.iter().map(ToString::to_string).collect(), labels);
+        assert_eq!(job.lasting_selector(), expected, "{name}");
+        // A cure of `why` has no warning, and so selects no other container.
+        assert_eq!(job.selector(), expected.replace("any", &format!("name={name}")));
+    }
+}
+
+#[test]
 fn a_suggestion_prefers_the_alias_that_all_backends_share() {
     for (backends, expected) in [(&[1, 2][..], "name=web"), (&[1, 240], "name=shop-web-1 name=c240 name=nobody")] {
         let mut state = policed(2, "audit");

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use futures::future::OptionFuture;
 use futures::{StreamExt, stream};
 use pontoon_proto::{ShellCommand, v1};
-use pontoon_rules::features::egress::drops::{Suggestions, merge, suggest};
+use pontoon_rules::features::egress::drops::{Suggestions, add_labels, merge, suggest};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
 use pontoon_store::model::policy::PolicyMode;
@@ -25,6 +25,7 @@ pub(crate) async fn add(daemon: &Daemon, member: &Member, network: &Network, ans
 
     let refusals = of_all_hosts(daemon, member, network.id).await;
     let Suggestions { rules, left_out, unresolved } = suggest(network.id, &refusals);
+    add_labels(network.id, &refusals, answer);
     answer.egress_drops = refusals.drops;
     answer.egress_suggestions = rules;
     answer.warnings.extend(refusals.problems);

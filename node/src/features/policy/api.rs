@@ -8,6 +8,7 @@ use pontoon_proto::{ShellCommand, v1};
 use pontoon_rules::dataplane::fast_path::VERDICT_LIFE;
 use pontoon_rules::features::egress::idle;
 use pontoon_rules::features::multicast::hosts;
+use pontoon_rules::features::policy::suggested::{add_labels, wide_warning};
 use pontoon_rules::features::policy::{Policy, RuleKind, merge_drops, notices, suggestions};
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::id::{NetworkId, RuleId};
@@ -268,6 +269,7 @@ pub(crate) async fn drops(daemon: &Daemon, network: &str) -> Result<v1::ListDrop
 
     let mut answer = policy_drops(daemon, &member, &network).await;
     api::add(daemon, &member, &network, &mut answer).await;
+    answer.warnings.extend(wide_warning(&answer));
     Ok(answer)
 }
 
@@ -304,5 +306,7 @@ async fn policy_drops(daemon: &Daemon, member: &Arc<Member>, network: &Network) 
 
     let mode = v1::PolicyMode::from(network.policy()).into();
     let network_name = network.name.clone();
-    v1::ListDropsResponse { network_name, mode, drops, suggestions, warnings, ..Default::default() }
+    let mut answer = v1::ListDropsResponse { network_name, mode, drops, suggestions, warnings, ..Default::default() };
+    add_labels(&policy, &mut answer);
+    answer
 }

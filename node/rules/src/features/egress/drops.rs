@@ -20,7 +20,8 @@ use super::surroundings::Zone;
 use crate::containers::details::Details;
 use crate::containers::workloads::on_all_networks;
 use crate::features::policy::drops::{MAX_LISTED, RETENTION, keep_latest, port_text, traffic, with_random_range};
-use crate::features::policy::{Identity, Refusal};
+use crate::features::policy::suggested::{LabelGroup, add_label};
+use crate::features::policy::{Identity, Refusal, RuleKind};
 
 /// Maximum number of containers in the log.
 const MAX_CLIENTS: usize = 512;
@@ -89,7 +90,7 @@ impl Client {
     /// Returns the container for the API. An unknown container has an empty selector.
     fn party(&self, network: NetworkId, node_name: String) -> v1::Party {
         match self.identities.get(&network.0).filter(|_| !self.name.is_empty()) {
-            Some(identity) => v1::Party { name: self.name.clone(), node_name, selector: identity.selector() },
+            Some(identity) => v1::Party { name: self.name.clone(), node_name, selector: identity.lasting_selector() },
             None => v1::Party { name: "(unknown)".to_owned(), node_name, selector: String::new() },
         }
     }
@@ -364,6 +365,9 @@ impl EgressLog {
         let mut answer = v1::ListEgressDropsResponse::default();
         for log in self.clients.values().filter(|log| log.client.identities.contains_key(&network.0)) {
             log.list(&log.client.party(network, node_name.clone()), &log.client.rights(state), now, &mut answer);
+
+            let label = log.client.identities.get(&network.0).and_then(|own| own.rules_label(RuleKind::Egress));
+            answer.labels.extend(label.map(|label| (log.client.name.clone(), label.to_owned())));
         }
 
         if self.overflows.is_recent(now) {
@@ -392,7 +396,9 @@ pub fn merge(answers: impl IntoIterator<Item = v1::ListEgressDropsResponse>) -> 
     let mut drops = Vec::new();
     let mut resolved = BTreeSet::new();
     let mut problems = BTreeSet::new();
+    let mut labels = BTreeMap::new();
     for answer in answers {
+        labels.extend(answer.labels);
         drops.extend(answer.drops);
         resolved.extend(answer.resolved);
         problems.extend(answer.problems);
@@ -415,7 +421,7 @@ pub fn merge(answers: impl IntoIterator<Item = v1::ListEgressDropsResponse>) -> 
     }
 
     let resolved = drops.iter().filter_map(|drop| resolved.take(&drop.out)).collect();
-    v1::ListEgressDropsResponse { drops, resolved, problems: problems.into_iter().collect() }
+    v1::ListEgressDropsResponse { drops, resolved, labels, problems: problems.into_iter().collect() }
 }
 
 /// The rules that refusals still lack.
@@ -464,4 +470,37 @@ pub fn suggest(network: NetworkId, refusals: &v1::ListEgressDropsResponse) -> Su
         }));
     }
     suggestions
+}
+
+/// Adds the labels that the refused containers need, and the rules that no label can hold.
+#[doc(hidden)]
+pub fn add_labels(network: NetworkId, refusals: &v1::ListEgressDropsResponse, answer: &mut v1::ListDropsResponse) {
+    let rules_for = |drops| {
+        suggest(
+            network,
+            &v1::ListEgressDropsResponse { drops, resolved: refusals.resolved.clone(), ..Default::default() },
+        )
+        .rules
+    };
+
+    let mut groups = BTreeMap::<_, LabelGroup<'_, _>>::new();
+    let mut others = Vec::new();
+    for drop in refusals.drops.iter().filter(|drop| !drop.allowed) {
+        let Some(from) = &drop.from else { continue };
+
+        if let Some(label) = refusals.labels.get(&from.name) {
+            let group = groups.entry((&from.selector, label)).or_default();
+            group.names.insert(&from.name);
+            group.drops.push(drop.clone());
+        } else {
+            others.push(drop.clone());
+        }
+    }
+
+    for ((_, label), LabelGroup { names, drops }) in groups {
+        if !add_label(&mut answer.suggested_labels, RuleKind::Egress, (&names, label), &rules_for(drops.clone())) {
+            others.extend(drops);
+        }
+    }
+    answer.suggestions_beside_labels.extend(rules_for(others));
 }

@@ -326,7 +326,7 @@ fn party_message(state: &State, key: &PartyKey, identity: Option<&Identity>) -> 
     v1::Party {
         name: key.name.clone(),
         node_name: node.map(|node| node.name.clone()).unwrap_or_default(),
-        selector: identity.map(Identity::selector).unwrap_or_default(),
+        selector: identity.map(Identity::lasting_selector).unwrap_or_default(),
     }
 }
 
@@ -428,7 +428,9 @@ pub fn suggestions(policy: &Policy<'_>, drops: &[v1::PolicyDrop]) -> (Vec<v1::Po
         let terms = terms_by_server
             .entry(server)
             .or_insert_with(|| present.get(&server).map(|container| policy.server_terms(&Identity::from(*container))));
-        let terms = terms.clone().unwrap_or_else(|| vec![to.selector.clone()]);
+        // The selector of the refusal replaces a generated name.
+        let terms = terms.clone().filter(|terms| *terms != [format!("name={}", to.name)]);
+        let terms = terms.unwrap_or_else(|| vec![to.selector.clone()]);
 
         missing.entry(SuggestedPeers { from: &from.selector, to: terms }).or_default().insert(port);
     }

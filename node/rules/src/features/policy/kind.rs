@@ -57,7 +57,7 @@ impl RuleKind {
     }
 
     /// Returns the label of a container that holds rules.
-    pub(super) fn rules_label(self) -> &'static str {
+    pub(crate) fn rules_label(self) -> &'static str {
         match self {
             Self::Policy => ALLOW_LABEL,
             Self::Egress => ALLOW_OUT_LABEL,

@@ -47,12 +47,8 @@ impl Policy<'_> {
             let servers = self.selected(&rule.to);
 
             if let Some(place) = self.place_for_warnings(*origin, rule, &servers) {
-                if clients.is_empty() {
-                    warnings.push(format!("{place}: {}", self.unmatched(&rule.from)));
-                }
-                if servers.is_empty() {
-                    warnings.push(format!("{place}: {}", self.unmatched(&rule.to)));
-                }
+                warnings.extend(self.unmatched(&place, &rule.from, &clients));
+                warnings.extend(self.unmatched(&place, &rule.to, &servers));
             }
 
             rules.push(v1::RuleView {
@@ -89,9 +85,7 @@ impl Policy<'_> {
 
         for rule in self.state.rules_of(self.network.id).filter(|rule| rule.out.is_some() && is_wanted(rule)) {
             let clients = self.selected(&rule.from);
-            if clients.is_empty() {
-                warnings.push(format!("rule {}: {}", rule.id, self.unmatched(&rule.from)));
-            }
+            warnings.extend(self.unmatched(&format!("rule {}", rule.id), &rule.from, &clients));
             views.push(view(RuleOrigin::Command, rule, &clients));
         }
 
@@ -149,15 +143,21 @@ impl Policy<'_> {
         })
     }
 
-    /// Returns the warning about a side of a rule that selects nothing.
-    fn unmatched(&self, peers: &Peers) -> String {
+    /// Returns a warning if a side of a rule selects nothing. `any` cannot be mistyped, and is empty between two jobs.
+    fn unmatched(&self, place: &str, peers: &Peers, selected: &[&Endpoint]) -> Option<String> {
         let name = &self.network.name;
         let expose = ShellCommand::new("pontoon expose").arg(name);
         let inspect = ShellCommand::new("pontoon network inspect").arg(name);
 
         match peers {
-            Peers::Host | Peers::Outside => format!("{peers} matches nothing until a host runs {expose}"),
-            _ => format!("{peers} matches no container on network {name}; see {inspect}"),
+            _ if !selected.is_empty() => None,
+            Peers::Any => None,
+            Peers::Host | Peers::Outside => {
+                Some(format!("{place}: {peers} matches nothing until a host runs {expose}"))
+            }
+            Peers::Selected(_) => {
+                Some(format!("{place}: {peers} matches no container on network {name}; see {inspect}"))
+            }
         }
     }
 

@@ -5,6 +5,7 @@ use pontoon_model::object::{Lease, LeaseState};
 
 use super::*;
 use crate::features::policy::merge_drops;
+use crate::features::policy::suggested::{add_labels, wide_warning};
 
 const NOW: u64 = 100_000;
 const C1: [u8; 6] = [2, 0x42, 10, 0, 1, 3];
@@ -161,4 +162,41 @@ fn the_lists_of_all_hosts_merge_into_at_most_4096_refusals() {
         let merged = merge_drops((0..count).map(|port| v1::PolicyDrop { port: port.to_string(), ..<_>::default() }));
         assert_eq!((merged.0.len(), merged.1), (4096, is_cut));
     }
+}
+
+#[test]
+fn a_suggested_label_keeps_its_rules_and_a_host_needs_a_command() {
+    let mut state = policed(1, "audit");
+    add_link(&mut state);
+    set_label(&mut state, 240, ALLOW_LABEL, "other:81");
+    let mut log = following(&state);
+    take(&mut log, &state, [key(C1, C240, 80, false), key(C1, HOST_LINK, 22, false)]);
+
+    let mut answer = v1::ListDropsResponse { drops: list(&log, &state).0, ..<_>::default() };
+    add_labels(&policy_of(&state), &mut answer);
+
+    let value = "other:81; name=c1:80/tcp".to_owned();
+    assert_eq!(
+        answer.suggested_labels,
+        [v1::SuggestedLabel { containers: vec!["c240".into()], key: ALLOW_LABEL.into(), value }]
+    );
+    assert_eq!(Vec::from_iter(answer.suggestions_beside_labels.iter().flat_map(|rule| &rule.to)), ["host"]);
+}
+
+#[test]
+fn a_server_with_a_generated_name_is_suggested_as_any_with_a_warning() {
+    let mut state = policed(1, "audit");
+    let server = state.endpoints.get_mut(&EndpointId(240)).unwrap();
+    server.name = "gifted_sanderson".into();
+    server.aliases.clear();
+    state.reindex();
+    let mut log = following(&state);
+    take(&mut log, &state, [key(C1, C240, 80, false)]);
+
+    let drops = list(&log, &state).0;
+    let (suggestions, _) = suggestions(&policy_of(&state), &drops);
+    assert_eq!(suggestions[0].to, ["any"]);
+
+    let warning = wide_warning(&v1::ListDropsResponse { drops, suggestions, ..<_>::default() });
+    assert!(warning.is_some_and(|text| text.contains("gifted_sanderson")));
 }

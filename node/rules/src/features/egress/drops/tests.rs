@@ -229,3 +229,15 @@ fn the_endpoints_of_a_container_share_its_sandbox_or_else_its_id() {
         assert_eq!(Vec::from_iter(found.iter().map(|own| own.id.0)), expected);
     }
 }
+
+#[test]
+fn a_label_that_would_be_too_long_becomes_commands() {
+    for (length, expected) in [(1, (1, 0)), (4090, (0, 1))] {
+        let mut log = EgressLog::default();
+        log.add_query(&labelled("api", &"x".repeat(length)), "a.example", true, NOW);
+
+        let mut answer = v1::ListDropsResponse::default();
+        add_labels(NET, &list(&mut log, &shop()), &mut answer);
+        assert_eq!((answer.suggested_labels.len(), answer.suggestions_beside_labels.len()), expected);
+    }
+}
