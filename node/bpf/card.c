@@ -54,6 +54,8 @@ struct card {
     __u32 host_end, overlay_end;
     // Data address in network byte order, and the port of VXLAN.
     __u32 address, port;
+    // The host's net.ipv4.ip_default_ttl.
+    __u32 ttl;
 };
 
 struct detour {
@@ -173,7 +175,7 @@ INLINE int wrap(struct __sk_buff *skb, const struct station *receiver, __u32 out
 
     frame->type = NET16(ETH_P_IP);
     outer->ip = (struct iphdr){.version = 4, .ihl = 5, .tos = tos, .tot_len = NET16(length), .id = NET16(id),
-                               .ttl = IPDEFTTL, .protocol = IPPROTO_UDP};
+                               .ttl = card->ttl, .protocol = IPPROTO_UDP};
     outer->ip.saddr = card->address;
     outer->ip.daddr = *peer;
     outer->ip.check = checksum(&outer->ip);

@@ -145,6 +145,19 @@ fn it_carries_packets_needs_nothing_of_a_peer_and_leaves_nothing() -> Result<()>
 }
 
 #[test]
+fn its_packets_have_the_default_ttl_of_the_host() -> Result<()> {
+    with_cards(|cluster, pair| {
+        let from = cluster.hosts()[0].address;
+        let rule = format!("ip saddr {from} udp dport 4789 ip ttl != 128 drop");
+        sh(cluster, 0, "sysctl -w net.ipv4.ip_default_ttl=128")?;
+        let chain = format!("chain ttl {{ type filter hook prerouting priority 0; {rule}; }}");
+        cluster.lan().run("nft", &[&format!("table bridge lab {{ {chain}; }}")])?;
+
+        carries(cluster, &pair.sockets, [true; 2])
+    })
+}
+
+#[test]
 fn kills_and_switches_lose_nothing_before_release() -> Result<()> {
     with_cards(|cluster, pair| {
         let busy = connect(&pair.containers, &pair.attached, 0)?;
@@ -180,7 +193,7 @@ fn kills_and_switches_lose_nothing_before_release() -> Result<()> {
 }
 
 /// A change of the first host, the command that undoes the change, and the level and the words of its finding.
-const OBSTACLES: [[&str; 4]; 9] = [
+const OBSTACLES: [[&str; 4]; 10] = [
     ["ip route add $peer dev $card mtu 1400", "ip route del $peer", "ok", "for h2: the route has only MTU 1400"],
     ["ip route add $peer dev $card table 7; ip rule add table 7", "ip rule del table 7", "ok", "a routing rule"],
     [
@@ -192,6 +205,7 @@ const OBSTACLES: [[&str; 4]; 9] = [
     ["ip rule add tos 0x10 table 8", "ip rule del table 8", "warning", "a routing rule"],
     ["ip rule add dport 4789 table 8", "ip rule del table 8", "warning", "a routing rule"],
     ["ip route add $peer nexthop dev $card nexthop via $peer", "ip route del $peer", "ok", "several next hops"],
+    ["ip route add $peer dev $card hoplimit 9", "ip route del $peer", "ok", "a hop limit"],
     ["ip xfrm policy add dst $peer dir out", "ip xfrm policy flush", "warning", "IPsec"],
     [
         "tc qdisc add dev $card clsact; tc filter add dev $card ingress bpf bytecode '1,6 0 0 0'",

@@ -35,7 +35,7 @@ pub struct PeerRoute {
     pub mtu: Option<u32>,
     /// True if the route is in the main table.
     pub is_in_main_table: bool,
-    /// True if the route has several next hops, a next hop with IPv6, or an encapsulation.
+    /// True if the route has several next hops, a next hop with IPv6, a hop limit, or an encapsulation.
     pub is_unusual: bool,
 }
 
@@ -140,7 +140,9 @@ impl fmt::Display for CardObstacle {
             Self::Failed(error) => error,
             Self::PolicyRouting => "a routing rule chooses the route",
             Self::OtherInterface => "the route does not lead through the card",
-            Self::UnusualRoute => "the route has several next hops, a next hop with IPv6, or an encapsulation",
+            Self::UnusualRoute => {
+                "the route has several next hops, a next hop with IPv6, a hop limit, or an encapsulation"
+            }
             Self::Narrow(mtu) => return write!(f, "the route has only MTU {mtu}"),
         })
     }

@@ -80,7 +80,7 @@ struct CardState {
     /// VNI of each plain VXLAN device with an accelerator, by the device's index.
     devices: BTreeMap<u32, u32>,
     /// `struct card`.
-    card: Array<MapData, [u32; 6]>,
+    card: Array<MapData, [u32; 7]>,
     peers: HashMap<MapData, [u8; 4], [u8; 4]>,
     tunnels: HashMap<MapData, u32, u32>,
     carried: PerCpuArray<MapData, u64>,
@@ -237,7 +237,8 @@ impl CardState {
 
         let [host_end, overlay_end] = self.lift.ensure(&mut self.host).map_err(failure)?;
         let own = u32::from_ne_bytes(address.octets());
-        let card = [facts.index, facts.mtu, host_end, overlay_end, own, self.admission.port.into()];
+        let ttl = host::default_ttl().map_err(failed("read ip_default_ttl")).map_err(failure)?;
+        let card = [facts.index, facts.mtu, host_end, overlay_end, own, self.admission.port.into(), ttl];
         self.card.set(0, card, BPF_ANY).map_err(failed("describe the card")).map_err(failure)?;
 
         // The programs of others must see each packet first.

@@ -1,5 +1,6 @@
 //! The settings of the host on which the fast card depends, and their changes.
 
+use std::fs;
 use std::io::{self, PipeReader};
 use std::net::Ipv4Addr;
 use std::os::fd::{AsFd, AsRawFd};
@@ -24,7 +25,8 @@ use crate::kernel::fast_path::filter::{self, Hook};
 use crate::kernel::link;
 use crate::kernel::socket::{HEADER_BYTES, Netlink, attribute, connect};
 
-/// Time between two checks without an event, in milliseconds. A learned path MTU and a program of TCX have no event.
+/// Time between two checks without an event, in milliseconds. A learned path MTU, a sysctl and a program of TCX have no
+/// event.
 const CHECK_INTERVAL_MS: u16 = 1000;
 /// Minimum time between two checks in milliseconds, for a host whose routes change all the time.
 const CHECK_PAUSE_MS: u16 = 20;
@@ -54,6 +56,11 @@ pub(super) fn card(netlink: &mut Netlink, name: &str) -> Result<Option<CardFacts
         routes_by_header: rules.iter().any(reads_header),
         marks: rules.iter().flat_map(|rule| &rule.attributes).filter_map(mark).collect(),
     }))
+}
+
+/// `sysctl net.ipv4.ip_default_ttl`
+pub(super) fn default_ttl() -> io::Result<u32> {
+    fs::read_to_string("/proc/sys/net/ipv4/ip_default_ttl")?.trim().parse().map_err(io::Error::other)
 }
 
 /// Returns the id of the last program of TCX at the ingress of an interface: `bpftool net show dev NAME`.
@@ -134,7 +141,10 @@ pub(super) fn route(netlink: &mut Netlink, from: Ipv4Addr, peer: Ipv4Addr, mark:
             match attribute {
                 RouteAttribute::Oif(index) => route.interface = Some(index),
                 RouteAttribute::Gateway(RouteAddress::Inet(gateway)) => route.gateway = Some(gateway),
-                RouteAttribute::Metrics(metrics) => route.mtu = metrics.into_iter().find_map(mtu),
+                RouteAttribute::Metrics(metrics) => {
+                    route.is_unusual |= metrics.iter().any(|metric| matches!(metric, RouteMetric::Hoplimit(_)));
+                    route.mtu = metrics.into_iter().find_map(mtu);
+                }
                 RouteAttribute::Table(table) => route.is_in_main_table = table == u32::from(libc::RT_TABLE_MAIN),
                 RouteAttribute::MultiPath(_) | RouteAttribute::Via(_) | RouteAttribute::EncapType(_) => {
                     route.is_unusual = true;
