@@ -248,6 +248,8 @@ impl<'a> Builder<'a> {
         let owner =
             &ListedContainer { id: id.into_owned(), status: first.status.clone(), ..ListedContainer::default() };
         let is_current = listing.is_current(endpoint);
+        // Once a listing has the end of the owner, it is right about the sidecars, which can run on.
+        let is_outdated = !is_current && (first.is_up() || first.status == ListedContainer::STOPPING);
         let state = self.sources.state;
         let host_address = state.nodes.get(&endpoint.node).and_then(|node| hosts::address(state, network.id, node));
         let outage = self.outage(endpoint.node, self.sources.doubts.about(state, endpoint).is_some());
@@ -255,7 +257,7 @@ impl<'a> Builder<'a> {
         for listed in &listing.containers {
             let mut description = remote_description(listed, network, format!("container:{}", owner.id));
 
-            if !is_current && (listed.is_up() || listed.status == ListedContainer::STOPPING) {
+            if is_outdated && (listed.is_up() || listed.status == ListedContainer::STOPPING) {
                 "exited".clone_into(&mut description.listed.status);
             }
             if listed.id == first.id {

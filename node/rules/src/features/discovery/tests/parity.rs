@@ -109,6 +109,20 @@ fn a_sidecar_with_a_replica_leaves_with_its_stopping_owner_on_another_host() {
 }
 
 #[test]
+fn a_sidecar_on_another_host_runs_on_after_the_end_of_its_owner() {
+    let mut host = Host::new();
+    let vpn = host.remote("vpn", &[PROXY]);
+    let sidecar = host.listed("sidecar");
+    let listing = host.state.listings.get_mut(&(PROXY, vpn)).unwrap();
+    listing.containers.push(sidecar);
+    listing.engine_id = None;
+    assert_eq!(host.names("/containers/json"), ["proxy"]);
+
+    host.listing(vpn).status = "exited".into();
+    assert_eq!(host.names("/containers/json"), ["sidecar", "proxy"]);
+}
+
+#[test]
 fn replicas_may_differ_in_their_node_number_and_weight() {
     let text = "com.docker.compose.service=web traefik.port=80 com.docker.pontoon.node=a \
                 com.docker.compose.container-number=2 traefik.http.services.web.loadbalancer.server.Weight=3";
