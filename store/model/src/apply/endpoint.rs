@@ -222,11 +222,9 @@ impl Changing<'_> {
     ) -> Result<(), Rejection> {
         let other = self.state.endpoint_named(network.id, node.id, name).filter(|other| Some(other.id) != me);
         let Some(other) = other else { return Ok(()) };
-        let place = other.sandbox().map_or("", |sandbox| &sandbox.netns);
-        let message = format!(
-            "there is a container {name} on network {} and node {} already, in {place}",
-            network.name, node.name
-        );
+        let place = other.sandbox().map(|sandbox| format!(", in {}", sandbox.netns)).unwrap_or_default();
+        let message =
+            format!("there is a container {name} on network {} and node {} already{place}", network.name, node.name);
         Err(Rejection::new(Reason::EndpointNameTaken, message, "use another --name, or detach that one"))
     }
 

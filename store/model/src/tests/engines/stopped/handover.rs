@@ -80,3 +80,13 @@ fn a_placement_is_rejected_if_engine_ids_would_collide_as_names() {
         world.refused(Command::PlaceEndpoint(placing), Reason::EndpointNameTaken, &[text]);
     }
 }
+
+#[test]
+fn the_refusal_beside_a_stopped_namesake_names_no_namespace() {
+    let (mut world, web) = World::with_network();
+    stopped(&mut world, &web, "db");
+
+    let refusal =
+        world.refused(Command::CreateEndpoint(world.container(&web, 1, "db")), Reason::EndpointNameTaken, &[]);
+    assert!(refusal.message.ends_with("already"), "{refusal}");
+}
