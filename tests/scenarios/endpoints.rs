@@ -308,7 +308,7 @@ fn a_released_address_is_free_when_the_hint_says() -> Result<()> {
         let error = cluster.cli(0).refused(&line)?.text();
         ensure!(error.contains("try again in 6 s"), "{error}");
 
-        // Without the early release, the address would cool for a minute.
+        // docs/known-issues.md advises this repetition. Without the early release, the address would cool for a minute.
         wait_for("the address", Duration::from_secs(30), || cluster.cli(0).run(&line)).map(drop)
     })
 }

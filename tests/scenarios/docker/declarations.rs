@@ -351,9 +351,14 @@ fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release()
 fn a_draft_survives_a_boot_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.cut_power(0)?;
+        let began = std::time::UNIX_EPOCH.elapsed()?.as_secs();
         let shop = Shop::up(cluster, 1, "shop", ENFORCE)?;
         let drafted = is_draft(cluster, &shop.serve(cluster)?)?;
         let service = shop.service(cluster)?;
+
+        // docs/known-issues.md: only the engine knows the age of a draft.
+        let created = cluster.engine(1).docker(&format!("network inspect --format {{{{.Created.Unix}}}} {NETWORK}"))?;
+        ensure!(created.trim().parse::<u64>()? >= began, "{created}");
 
         cluster.cut_power(1)?;
         cluster.boot(1)?;

@@ -112,6 +112,25 @@ fn starts_after_the_loss_of_the_table(init: &str, range: &str) -> Result<()> {
 }
 
 /// Eight subnets are too few to give each host a part of the pool.
+/// docs/known-issues.md: the replacement can fail a deployment that creates its containers late.
+#[test]
+fn a_slow_deployment_continues_on_the_replaced_copy_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy_on_both(cluster, "app", &json!([]))?;
+        let engine = cluster.engine(1);
+        engine.docker("rm -f app1")?;
+        engine.api("DELETE /networks/app", &Value::Null)?;
+
+        let labels = json!({ "com.docker.compose.project": "p" });
+        let network = json!({ "Name": "app", "Driver": "pontoon", "IPAM": { "Driver": "pontoon" }, "Labels": labels });
+        engine.api("POST /networks/create", &network)?;
+        wait_for("the real subnet", SOON * 6, || has_pool_in(cluster, "app", "10.0.0.0/24"))?;
+
+        run_on(cluster, 1, "app", "app1", "")?;
+        reaches(cluster, 1, "app1", "app0")
+    })
+}
+
 #[test]
 fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
     starts_after_the_loss_of_the_table("--pool 10.0.0.0/21", HANDLES)

@@ -58,6 +58,22 @@ fn containers_of_docker_from_the_snap_have_names() -> Result<()> {
     })
 }
 
+/// docs/known-issues.md: without the proxy, a container does not reach the `-p` of its neighbour.
+#[test]
+fn a_neighbour_answers_at_its_name_without_the_userland_proxy_before_release() -> Result<()> {
+    let harden = |cluster: &mut Cluster, host| {
+        cluster.engine_mut(host).args_mut().push("--userland-proxy=false".to_owned());
+        Ok(())
+    };
+    on_site(&[EngineKind::NEWEST], harden, |cluster| {
+        subnet(cluster, "n --wait")?;
+        run_on(cluster, 0, "n", "server", "-p 8001:8080")?;
+        pontoon_tests::lab::far_side::serve(&cluster.engine(0).netns("server")?, &[8080])?;
+
+        cluster.engine(0).docker(&format!("run --rm --net n {IMAGE} wget -qO- server:8080")).map(drop)
+    })
+}
+
 /// New kernels refuse some of pontoond's rules in such containers.
 #[test]
 fn containers_in_a_user_namespace_have_services_and_ports() -> Result<()> {
