@@ -11,14 +11,12 @@ pub(crate) mod api;
 pub(crate) mod drops;
 pub(crate) mod introduction;
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::features::policy::{self, needs_rules};
-use pontoon_store::model::id::EndpointId;
-use pontoon_store::model::object::Network;
 use pontoon_store::model::owner::Owner;
 
 use self::drops::Drops;
@@ -34,7 +32,6 @@ use crate::member::warnings::coded;
 pub(crate) struct Policies {
     /// A caller that also needs the view locks the view afterwards.
     pub(crate) drops: Mutex<Drops>,
-    member: Mutex<Weak<Member>>,
 }
 
 #[tonic::async_trait]
@@ -42,7 +39,6 @@ impl Feature for Policies {
     fn start(self: Arc<Self>, member: &Arc<Member>, tasks: &mut Tasks) {
         let file = member.config.data_dir.join(DROPS);
         *self.drops.lock() = Drops::read(&file);
-        *self.member.lock() = Arc::downgrade(member);
 
         tasks.run("drops", drops::run(member.clone(), member.config.names(), file));
     }
@@ -56,23 +52,11 @@ impl Feature for Policies {
         if has_rules && endpoint.owner() == Owner::Engine {
             introduction::introduce(member, &member.slot, endpoint).await;
             member.table().wait_reported(endpoint).await;
+
+            // A job can call, end and lose its row between two rounds of the collector.
+            self.drops.lock().follow(member);
         }
         Ok(())
-    }
-
-    /// A job can call, end and lose its row between two rounds of the collector.
-    async fn after_stop(self: Arc<Self>, member: &Member, endpoints: &[EndpointId]) {
-        let is_policed = {
-            let view = member.view();
-            let ended = endpoints.iter().filter_map(|id| view.endpoints.get(id));
-            ended.filter_map(|endpoint| view.networks.get(&endpoint.network)).any(Network::is_policed)
-        };
-
-        let shared = self.member.lock().upgrade();
-        if let Some(member) = shared.filter(|_| is_policed) {
-            // `pontoon policy drops` reports a failure.
-            let _ = drops::collect(&member, &member.config.names()).await;
-        }
     }
 
     fn warnings(&self, _member: &Member, reach: &Reach<'_>, concern: Concern) -> Vec<Warning> {

@@ -45,6 +45,13 @@ impl Drops {
     pub(crate) fn read(file: &Path) -> Self {
         Self { log: DropLog::restore(&fs::read(file).unwrap_or_default()), ..Self::default() }
     }
+
+    /// Notes the names of the present containers, for the refusals that the log takes after their end. Locks the view.
+    pub(crate) fn follow(&mut self, member: &Member) {
+        let facts = member.container_facts();
+        let details = member.local_endpoints.details();
+        self.log.follow_with(&member.view(), member.node(), &facts, &details, wall_clock());
+    }
 }
 
 /// Collects until the member stops. A cluster without policies and multicast has no rounds.
@@ -112,17 +119,16 @@ fn read(member: &Member, names: &KernelNames) -> Result<(), KernelError> {
     let counters = reader.counters()?;
     drops.limited = counters.get(LIMITED_COUNTER).copied().unwrap_or(0);
     let refused = counters.get(REFUSED_COUNTER).copied().unwrap_or(0);
-    if refused == drops.counted && !drops.is_full {
-        return Ok(());
-    }
+    let has_news = refused != drops.counted || drops.is_full;
+    let refusals = has_news.then(|| reader.refusals(now)).transpose()?;
 
-    let refusals = reader.refusals(now)?;
-    let facts = member.container_facts();
-    let details = member.local_endpoints.details();
+    // A container can call for the first time just before its end, so each round renews the names.
+    drops.follow(member);
+    let Some(refusals) = refusals else { return Ok(()) };
+
     let view = member.view();
     drops.is_unsaved = true;
     drops.is_full = refusals.len() >= MAX_REFUSALS;
-    drops.log.follow_with(&view, member.node(), &facts, &details, now);
     if drops.log.take(&view, &refusals, now) {
         drops.counted = refused;
     }
