@@ -111,7 +111,6 @@ fn starts_after_the_loss_of_the_table(init: &str, range: &str) -> Result<()> {
     })
 }
 
-/// Eight subnets are too few to give each host a part of the pool.
 /// docs/known-issues.md: the replacement can fail a deployment that creates its containers late.
 #[test]
 fn a_slow_deployment_continues_on_the_replaced_copy_before_release() -> Result<()> {
@@ -131,6 +130,7 @@ fn a_slow_deployment_continues_on_the_replaced_copy_before_release() -> Result<(
     })
 }
 
+/// Eight subnets are too few to give each host a part of the pool.
 #[test]
 fn a_handle_starts_containers_after_the_loss_of_the_table() -> Result<()> {
     starts_after_the_loss_of_the_table("--pool 10.0.0.0/21", HANDLES)

@@ -58,7 +58,7 @@ fn containers_of_docker_from_the_snap_have_names() -> Result<()> {
     })
 }
 
-/// docs/known-issues.md: without the proxy, a container does not reach the `-p` of its neighbour.
+/// docs/docker.md: without the proxy, a container does not reach the `-p` of its neighbour.
 #[test]
 fn a_neighbour_answers_at_its_name_without_the_userland_proxy_before_release() -> Result<()> {
     let harden = |cluster: &mut Cluster, host| {
