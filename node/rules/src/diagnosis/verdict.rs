@@ -177,6 +177,14 @@ fn obstacle(reach: &Reach<'_>, condition: &Condition) -> Option<Finding> {
     }
 }
 
+/// Returns the evidence and the cure for a slow node.
+fn slowness(name: &str) -> (String, String) {
+    (
+        format!("node {name} is slow: it has missed the deadline of a test, but the leader hears it"),
+        format!("check the load of {name} and of this host"),
+    )
+}
+
 impl Reach<'_> {
     /// Returns whether a node is down. Without a leader, the state is outdated, and the tests of this node count.
     pub fn is_down(&self, node: &Node) -> bool {
@@ -281,6 +289,10 @@ impl Reach<'_> {
     pub fn node_warning(&self, node: &Node) -> Option<Warning> {
         let outage = self.outages.get(&node.id);
         let (code, what) = match (self.is_down(node), outage) {
+            (false, Some(_)) if self.is_slow(node) => {
+                let (evidence, cure) = slowness(&node.name);
+                return Some(Code::NodeSilent.with(evidence, cure));
+            }
             (true, _) => (Code::NodeDown, "is down"),
             (false, Some(_)) => (Code::NodeSilent, "does not answer this node"),
             (false, None) => return None,
@@ -289,6 +301,12 @@ impl Reach<'_> {
         let cause = outage.map_or("its containers keep their leases", |outage| outage.cause());
         let cure = self.cure_for(node).unwrap_or_else(|| format!("bring {} back", node.name));
         Some(code.with(format!("node {} {what}: {cause}", node.name), cure))
+    }
+
+    /// Returns whether a missed deadline shows only a slow daemon: its host accepts connections, and the leader hears it.
+    fn is_slow(&self, node: &Node) -> bool {
+        let is_heard = self.place.leader.is_some() && node.state == NodeState::Ready;
+        is_heard && self.outages.get(&node.id).is_none_or(|outage| *outage == Outage::DaemonHung)
     }
 
     /// Returns the text of [`Self::node_warning`].
@@ -314,7 +332,12 @@ impl Reach<'_> {
         });
 
         let mut cures = Vec::from_iter(repair);
-        if has_leader && self.is_down(node) && self.successor().is_none() {
+        // A late or filtered daemon still runs.
+        let may_be_lost = self
+            .outages
+            .get(&node.id)
+            .is_some_and(|outage| !matches!(outage, Outage::DaemonHung | Outage::PortBlocked));
+        if has_leader && self.is_down(node) && may_be_lost && self.successor().is_none() {
             let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
             cures.push(format!("if {name} is lost for good, run {remove}"));
         }
@@ -334,6 +357,10 @@ impl Reach<'_> {
         for finding in findings.iter_mut().filter(|finding| finding.level == Severity::Failure) {
             match (finding.check, self.subject_of(finding)) {
                 (Check::Quorum, _) if self.place.leader.is_none() => finding.cure = self.leader_cure(),
+                (Check::Peers, Some(node)) if self.is_slow(node) => {
+                    let (evidence, cure) = slowness(&node.name);
+                    *finding = Finding::warning(Check::Peers, evidence, cure).about(&node.name);
+                }
                 (Check::Peers, Some(node)) => {
                     if let Some(outage) = self.outages.get(&node.id) {
                         finding.evidence += &format!("; {}", outage.cause());

@@ -7,7 +7,6 @@ use pontoon_model::id::{ClusterId, NodeId, RaftId};
 use pontoon_model::object::{Node, NodeState};
 use pontoon_model::state::State;
 use pontoon_model::voters;
-use pontoon_proto::ShellCommand;
 
 use super::firewall::open_port;
 use super::{Check, Finding, count};
@@ -212,10 +211,9 @@ fn peer(view: &ClusterView<'_>, node: &Node, greeting: &Result<Greeting, String>
 
     let finding = match greeting {
         Err(why) => {
-            let remove = ShellCommand::new("pontoon node rm").arg(name).words("--force");
             let cure = format!(
                 "on {name}: start pontoond (systemctl status pontoond shows its state), and allow TCP port {} between \
-                 the hosts; if {name} is lost for good, run {remove}",
+                 the hosts",
                 address.port()
             );
             Finding::failure(Check::Peers, format!("node {name}: {why}"), cure)

@@ -13,6 +13,9 @@ use super::{Check, Finding, HostAddress};
 use crate::dataplane::probe;
 use crate::diagnosis::trace::{Loss, checksum_offload_off};
 
+/// Response time of a daemon from which a probe can miss its deadline of a second, in milliseconds.
+const SLOW_MS: u64 = 800;
+
 /// Checks the answers to the VXLAN probes. `answered`: nodes that replied, or the error of the probes. `host`:
 /// addresses of this host. [`super::peers`] reports the nodes whose daemon does not answer by TCP either.
 pub fn vxlan(
@@ -36,8 +39,16 @@ pub fn vxlan(
         }
     };
 
-    let silent = probed.difference(answered).copied().collect();
+    // The daemon of a node answers the probes, so the silence of a slow daemon proves no broken path.
+    let is_slow = |id: &NodeId| matches!(greetings.get(id), Some(Ok(greeting)) if greeting.took_ms >= SLOW_MS);
+    let (slow, silent): (BTreeSet<NodeId>, _) = probed.difference(answered).copied().partition(is_slow);
+
     let mut found = unreached(view, &silent, host);
+    for Node { name, .. } in slow.iter().filter_map(|id| view.state.nodes.get(id)) {
+        let evidence = format!("node {name} is slow, and has not answered the VXLAN probes in time");
+        let cure = format!("check the load of {name} and of this host, and run pontoon doctor again");
+        found.push(Finding::warning(Check::Vxlan, evidence, cure).about(name));
+    }
     for node in probed.intersection(answered).filter_map(|id| view.state.nodes.get(id)) {
         let evidence = format!("VXLAN packets reach node {} ({}) and return", node.name, node.data_addr);
         found.push(Finding::ok(Check::Vxlan, evidence).about(&node.name));

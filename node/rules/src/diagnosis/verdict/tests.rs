@@ -150,9 +150,30 @@ fn only_a_blocked_port_gets_firewall_advice() {
 #[test]
 fn with_a_majority_a_lost_node_is_removed_or_replaced() {
     let mut case = Case::new(3, 3).with_state(3, NodeState::Down);
+    case.outages.insert(NodeId(3), Outage::HostDown);
     assert!(case.warning(3).unwrap().ends_with("run pontoon node rm node3 --force"));
     case.outages.insert(NodeId(3), Outage::DataLost);
     assert!(case.warning(3).unwrap().contains("pontoon join TOKEN --replace node3"));
+}
+
+#[test]
+fn a_missed_deadline_removes_no_node_and_is_no_failure_while_the_leader_hears_the_node() {
+    for (state, outage, level) in [
+        (NodeState::Ready, None, Severity::Warning),
+        (NodeState::Ready, Some(Outage::DaemonHung), Severity::Warning),
+        (NodeState::Down, None, Severity::Failure),
+        (NodeState::Down, Some(Outage::DaemonHung), Severity::Failure),
+    ] {
+        let mut case = Case::new(3, 3).with_state(3, state);
+        case.outages.extend(outage.map(|outage| (NodeId(3), outage)));
+        let greetings = [(NodeId(3), Err("no connection within 1s".to_owned()))].into();
+
+        let mut found = crate::diagnosis::doctor::peers(&case.reach().place, &greetings);
+        case.reach().advise(&mut found);
+
+        assert_eq!(found[0].level, level);
+        assert!(!format!("{found:?} {:?}", case.warning(3)).contains("node rm"), "{found:?}");
+    }
 }
 
 #[test]
