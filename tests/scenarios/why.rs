@@ -96,16 +96,28 @@ fn type_cure(cluster: &mut Cluster, admins: &[Admin], step: &Value) -> Result<()
         let host = usize::from(command["node_name"] == "h2");
         let line = command["line"].as_str().context("no line")?;
         println!("h{}# {line}", host + 1);
-
-        match line.split(' ').next() {
-            // The hosts have no systemd, and the engines' root folders lack the network's tools.
-            _ if line == "systemctl restart pontoond" => cluster.daemon(host).up()?,
-            Some("nft" | "nsenter" | "iptables-legacy" | "sysctl") => on_host(cluster, host, line)?,
-            Some("ufw" | "firewall-cmd") => admins[host].run(line)?,
-            _ => sh(cluster, host, line)?,
-        }
+        type_line(cluster, admins, host, line)?;
     }
     Ok(())
+}
+
+/// Types a command on a host. The hosts have no systemd, and the engines' root folders lack the network's tools.
+fn type_line(cluster: &mut Cluster, admins: &[Admin], host: usize, line: &str) -> Result<()> {
+    match Vec::from_iter(line.split(' '))[..] {
+        ["systemctl", "stop", "pontoond"] => cluster.daemon(host).term().map(drop),
+        ["systemctl", "restart", "pontoond"] => cluster.daemon(host).up(),
+        ["systemctl", "stop", "docker"] => cluster.engine_mut(host).stop().map(drop),
+        ["systemctl", "start", "docker"] => cluster.engine_mut(host).start(),
+        ["systemctl", "restart", "docker"] => {
+            cluster.engine_mut(host).stop()?;
+            cluster.engine_mut(host).start()
+        }
+        ["poweroff"] => cluster.cut_power(host),
+        ["boot"] => cluster.boot(host),
+        ["ip" | "nft" | "nsenter" | "iptables-legacy" | "sysctl" | "tc", ..] => on_host(cluster, host, line),
+        ["ufw" | "firewall-cmd", ..] => admins[host].run(line),
+        _ => sh(cluster, host, line),
+    }
 }
 
 /// Traces each kind of probe on two hosts, for tests with other kernels and another nft. `flags` are options of the network.
@@ -164,7 +176,7 @@ fn each_fault_of_the_containers_has_its_step_and_its_cure() -> Result<()> {
             (0, "docker stop web", "web db:80", ("failure container", "web on h1 does not run")),
             (1, stop, "web db:80", ("failure container", "db on h2 does not run")),
             (1, stop, "web 10.9.0.20:80", ("failure container", "db on h2 does not run")),
-            (1, sick, "web db:80", ("warning container", "unhealthy")),
+            (1, sick, "web db:80", ("warning container", "health check fails")),
             (1, "docker pause db", "web db:80", ("failure container", "is paused")),
             (1, stop, "web store:80", ("failure service", "does not run")),
             (1, sick, "web store:80", ("failure service", "health check fails")),

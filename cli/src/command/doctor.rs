@@ -32,7 +32,7 @@ pub(crate) async fn doctor(global: &Global, output: &Output) -> Result<(), Failu
     };
 
     let waiting = "examining this host and its cluster";
-    let answer = session.call(Kind::READ, waiting, session.diagnosis().examine(ExamineRequest {})).await?;
+    let answer = session.call(Kind::TEST, waiting, session.diagnosis().examine(ExamineRequest {})).await?;
     print(&answer, output)
 }
 

@@ -5,6 +5,7 @@
 //! - [`warnings`]: the kinds of warnings, with their codes
 //! - [`why`]: the step at which a connection fails
 //! - [`trace`]: the place at which a probe is lost
+//! - `way`: the interface, route or neighbour that stops packets
 //! - [`ping`]: path of a ping
 //! - [`paths`]: hosts that reach each other
 //! - [`connections`]: present connections between containers
@@ -21,4 +22,5 @@ pub mod ping;
 pub mod trace;
 pub mod verdict;
 pub mod warnings;
+mod way;
 pub mod why;

@@ -6,11 +6,12 @@ use std::io;
 use std::net::{IpAddr, SocketAddr};
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use futures::future::OptionFuture;
+use futures::future::{OptionFuture, join_all};
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
+use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::dataplane::fast_path::data_paths;
 use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
@@ -20,6 +21,7 @@ use pontoon_rules::diagnosis::doctor::{
 use pontoon_rules::features::discovery::local::LocalContainers;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Family, Node};
+use pontoon_store::model::time::millis;
 use pontoon_store::rt::wall_clock;
 use tonic::{Request, Response, Status};
 
@@ -29,6 +31,7 @@ use super::{connections, status};
 use crate::config::DockerConfig;
 use crate::daemon::Daemon;
 use crate::features::diagnosis;
+use crate::features::diagnosis::patience::patiently;
 use crate::features::diagnosis::{advice, blocking, locate};
 use crate::features::encryption::{switching, tunnels};
 use crate::features::services::firewall;
@@ -57,6 +60,8 @@ impl DiagnosisService for Diagnosis {
 
 /// Timeout for an answer of another node.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
+/// Number of further greetings and probes for a daemon that runs, and has missed a deadline.
+const REPEATS: usize = 2;
 
 /// Name of the background task that synchronizes the engine with the cluster.
 const ENGINE_TASK: &str = "docker";
@@ -145,6 +150,10 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     for finding in &mut found {
         member.feature::<diagnosis::Diagnosis>().losses.explain(finding);
     }
+    if let Some(closed) = of_docker_gateway(&member).await {
+        found.retain(|finding| finding.check != Check::Forwarding || finding.level != doctor::Severity::Ok);
+        found.push(closed);
+    }
     found.extend(port_findings.into_iter().flatten());
     found.extend(survey.into_iter().flat_map(|survey| survey.advertised));
     found.extend(of_reconciler(&member));
@@ -171,6 +180,14 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
         doctor::advise_in_user_namespace(&mut found);
     }
     found
+}
+
+/// Returns the first reason why `docker_gwbridge` leads no container to the outside.
+async fn of_docker_gateway(member: &Member) -> Option<Finding> {
+    let way = diagnosis::docker_gateway(&member.view(), member.node())?;
+    let check =
+        move || Ok(doctor::broken_gateway(&way).or_else(|| doctor::untranslated_gateway(&way, &kernel::docker_nat())));
+    blocking(check).await.ok()?
 }
 
 /// Returns the findings of a daemon that is in no cluster.
@@ -220,7 +237,9 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
 
     let answers = async {
         let Some(member) = member else { return Answers::default() };
-        let (answers, ()) = tokio::join!(status::ask(daemon, member), status::test_nodes(daemon, member));
+        let is_late = |answers: &Answers| !answers.contact.answered && member.store().live_leader().is_some();
+        let ask = patiently(|| status::ask(daemon, member), is_late);
+        let (answers, ()) = tokio::join!(ask, status::test_nodes(daemon, member));
         answers
     };
     let probes = async {
@@ -251,6 +270,10 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         answers,
     );
 
+    let probes = match (member, probes) {
+        (Some(member), Ok(answered)) => Ok(probe_again(daemon, member, &greetings, answered).await),
+        (_, probes) => probes,
+    };
     let losing_tcp = match (member, &probes) {
         (Some(member), Ok(answered)) => probe::losing_tcp(member, &daemon.config.names(), answered).await,
         _ => BTreeSet::new(),
@@ -276,12 +299,51 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     }
 }
 
+/// Adds the nodes that answer a further VXLAN probe. The daemon of a node answers, and may have been busy.
+async fn probe_again(
+    daemon: &Daemon,
+    member: &Member,
+    greetings: &BTreeMap<NodeId, Result<Greeting, String>>,
+    mut answered: BTreeSet<NodeId>,
+) -> BTreeSet<NodeId> {
+    let mut running = probe::targets(member);
+    running.retain(|node| greetings.get(node).is_some_and(Result::is_ok));
+
+    for _ in 0..REPEATS {
+        let late = probe::times(member, &daemon.config.names(), &(&running - &answered)).await;
+        answered.extend(late.unwrap_or_default().into_keys());
+    }
+    answered
+}
+
+/// Returns whether the reason of a failed check is a missed deadline.
+fn is_late(reason: Option<&str>) -> bool {
+    reason.is_some_and(|reason| reason.starts_with(EngineSurvey::NO_ANSWER))
+}
+
+/// Returns the finding for a check without a result. A missed deadline shows no fault.
+fn unchecked(check: Check, what: &str, why: &str) -> Finding {
+    let evidence = format!("pontoond could not {what}: {why}");
+
+    if is_late(Some(why)) {
+        Finding::warning(check, evidence, "check the load of this host, and run pontoon doctor again")
+    } else {
+        Finding::failure(check, evidence, LOG_HINT)
+    }
+}
+
 /// Checks the engine, the plugin socket and the discovery socket at the same time.
 async fn check_docker(config: &DockerConfig) -> DockerResults {
-    let discovery = config.discovery.as_ref().map(|socket| docker::survey_discovery(&config.socket, &socket.path));
+    let discovery = config.discovery.as_ref().map(|socket| {
+        patiently(
+            || docker::survey_discovery(&config.socket, &socket.path),
+            |survey| is_late(survey.problem.as_deref()),
+        )
+    });
+    let is_engine_late = |survey: &_| matches!(survey, EngineSurvey::Silent { why, .. } if is_late(Some(why)));
     let (engine, plugin, discovery) = tokio::join!(
-        docker::survey_engine(&config.socket),
-        docker::survey_plugin(&config.plugin),
+        patiently(|| docker::survey_engine(&config.socket), is_engine_late),
+        patiently(|| docker::survey_plugin(&config.plugin), |survey| is_late(survey.problem.as_deref())),
         OptionFuture::from(discovery),
     );
     DockerResults { engine, plugin, discovery }
@@ -321,12 +383,13 @@ async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting,
     let nodes: Vec<(NodeId, SocketAddr)> =
         member.replica().nodes.values().filter(is_reachable).map(|node| (node.id, node.advertise)).collect();
 
+    let start = Instant::now();
     let greet = async |node, address| {
         let greeting = clock::greet(member, address, GREETING_TIMEOUT).await;
         (node, greeting.map_err(|error| error.to_string()))
     };
-    let requests = nodes.into_iter().map(|(node, address)| greet(node, address));
-    let greetings: BTreeMap<_, _> = futures::future::join_all(requests).await.into_iter().collect();
+    let requests = nodes.iter().map(|&(node, address)| greet(node, address));
+    let mut greetings: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
 
     // The cure for a silent node depends on its outage.
     let is_expected =
@@ -339,6 +402,19 @@ async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting,
     }
     hosts::test_new(member, silent).await;
 
+    // A host that accepts the connection may only be slow. The existing connection needs no handshake.
+    let outages = member.paths().outages();
+    let is_late = |id: &NodeId| greetings[id].is_err() && outages.get(id).is_none_or(|own| *own == Outage::DaemonHung);
+    let mut late = Vec::from_iter(nodes.iter().copied().filter(|(id, _)| is_late(id)));
+
+    for _ in 0..REPEATS {
+        let answers =
+            join_all(Vec::from_iter(late.iter().map(|(_, address)| clock::greet_member(member, *address)))).await;
+        let took_ms = millis(start.elapsed());
+        let answered = late.iter().zip(answers).filter_map(|((id, _), answer)| Some((*id, answer?)));
+        greetings.extend(answered.map(|(id, greeting)| (id, Ok(Greeting { took_ms, ..greeting }))));
+        late.retain(|(id, _)| greetings[id].is_err());
+    }
     greetings
 }
 
@@ -381,10 +457,7 @@ fn interpret(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckRes
 
     match &results.features {
         Ok(tests) => found.extend(doctor::kernel(&kernel::release(), tests)),
-        Err(why) => {
-            let evidence = format!("pontoond could not test the features of the kernel: {why}");
-            found.push(Finding::failure(Check::Kernel, evidence, LOG_HINT));
-        }
+        Err(why) => found.push(unchecked(Check::Kernel, "test the features of the kernel", why)),
     }
     found.extend(results.nft_crash.map(|ending| doctor::crashing_nft(&ending.to_string())));
     found.extend(of_encryption(view, results));
@@ -393,10 +466,8 @@ fn interpret(daemon: &Daemon, view: Option<&ClusterView<'_>>, results: &CheckRes
     match &results.host {
         Ok(host) => found.extend(of_host(daemon, view, results, host)),
         Err(why) => {
-            let evidence = format!(
-                "pontoond could not examine this host, and did not check ports, MTU, forwarding and routes: {why}"
-            );
-            found.push(Finding::failure(Check::Kernel, evidence, LOG_HINT));
+            let what = "examine this host, and did not check ports, MTU, forwarding and routes";
+            found.push(unchecked(Check::Kernel, what, why));
         }
     }
 
@@ -442,10 +513,7 @@ fn of_encryption(view: Option<&ClusterView<'_>>, results: &CheckResults) -> Vec<
                 found.push(doctor::clear_packets(tunnels));
             }
         }
-        Err(why) => {
-            let evidence = format!("pontoond could not test the tunnels: {why}");
-            found.push(Finding::failure(Check::Encryption, evidence, LOG_HINT));
-        }
+        Err(why) => found.push(unchecked(Check::Encryption, "test the tunnels", why)),
     }
     found
 }

@@ -8,6 +8,7 @@ use std::time::Duration;
 use pontoon_proto::v1;
 use pontoon_rules::containers::workloads;
 use pontoon_rules::dataplane::object::Scope;
+use pontoon_rules::diagnosis::doctor::{self, Severity};
 use pontoon_rules::features::policy::Policy;
 use pontoon_store::NodeMethod;
 use pontoon_store::model::id::{EndpointId, NetworkId};
@@ -35,6 +36,9 @@ use crate::{docker, host};
 
 /// Maximum time to inspect the engine and to report this host.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Maximum time to learn that Docker refuses connections.
+const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// Lets this daemon answer inquiries and calls.
 pub(crate) fn serve(daemon: &Arc<Daemon>) {
@@ -69,6 +73,9 @@ async fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<V
         }
         v1::JudgeEgressRequest::NAME => {
             Some(super::why::egress::judge(&member, request_of(call)?).await?.encode_to_vec())
+        }
+        v1::RepeatLookupRequest::NAME => {
+            Some(Box::pin(super::why::lookup::repeat(daemon, &member, request_of(call)?)).await?.encode_to_vec())
         }
         _ => None,
     })
@@ -134,6 +141,9 @@ async fn answer_why(
     }
     if !request.container.is_empty() {
         answer.containers = Box::pin(docker::runs::called(daemon, &request.container)).await;
+        if answer.containers.is_empty() {
+            answer.engine_failure = Box::pin(engine_failure(daemon, member)).await;
+        }
     }
     if let Ok(address) = request.address.parse::<IpAddr>() {
         answer.has_address = host::interface_addresses()?.iter().any(|own| own.address.addr() == address);
@@ -150,6 +160,17 @@ async fn answer_why(
         answer.traces = traces::finish(member, request.finish_trace).await.unwrap_or_default();
     }
     Ok(())
+}
+
+/// Returns the finding of `pontoon doctor` if this host has a Docker that refuses connections. A late Docker may only be
+/// slow.
+async fn engine_failure(daemon: &Daemon, member: &Member) -> Option<v1::Finding> {
+    let socket = &daemon.config.docker.as_ref()?.socket;
+    let survey = tokio::time::timeout(REFUSAL_TIMEOUT, docker::survey_engine(socket)).await.ok()?;
+    let is_used = member.replica().engine_networks.keys().any(|(_, node)| *node == member.node());
+    let finding = doctor::engine(&socket.display().to_string(), Some(&survey), is_used);
+
+    (finding.level == Severity::Failure).then(|| finding.into())
 }
 
 /// Inspects the engine, and reports this host's newest routes and subnets. Returns the engine, if it runs or starts.

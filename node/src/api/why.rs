@@ -3,12 +3,13 @@
 //!
 //! - `call`: connections that enter or leave the cluster's networks
 //! - `follow_up`: further questions after a failed step
-//! - `end`, `egress`: the answers of an asked node
+//! - `end`, `egress`, `lookup`: the answers of an asked node
 
 mod call;
 pub(super) mod egress;
 pub(super) mod end;
 mod follow_up;
+pub(super) mod lookup;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,12 +17,14 @@ use std::time::Duration;
 use futures::future::{BoxFuture, join_all};
 use pontoon_proto::v1;
 use pontoon_proto::v1::why_service_server::WhyService;
+use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::diagnosis::why::{
     ClusterFacts, ContainerPair, EndAnswer, NoAnswer, Question, WalkStep, find_pairs, of_families, verdict, walk,
 };
 use pontoon_store::model::admin::Role;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::movable::MovableAddress;
+use pontoon_store::model::object::NodeState;
 use pontoon_store::model::state::State;
 use tonic::{Code, Request, Response, Status};
 
@@ -167,7 +170,15 @@ impl Investigation {
     async fn ask_end(&self, node: NodeId, question: v1::EndQuestion) -> EndAnswer {
         let answer = self.ask(node, v1::InquireRequest { end: Some(question), ..Default::default() }).await?;
         // An older daemon ignores the unknown field of the request.
-        answer.end.ok_or(NoAnswer::Older)
+        let mut facts = answer.end.ok_or(NoAnswer::Older)?;
+        self.hide_output(facts.run.as_mut());
+        Ok(facts)
+    }
+
+    /// Keeps the output of health checks from a viewer, because a program may print a secret there.
+    fn hide_output<'a>(&self, runs: impl IntoIterator<Item = &'a mut v1::ContainerRun>) {
+        let checks = runs.into_iter().filter_map(|run| run.failed_check.as_mut());
+        checks.filter(|_| !self.may_probe_outside).for_each(|check| check.output.clear());
     }
 
     /// Asks a node. The error is the reason for a missing answer.
@@ -180,7 +191,7 @@ impl Investigation {
         if self.outage(node).is_some() {
             // The user may have repaired the node a moment ago.
             hosts::test_all(&self.member, vec![node]).await;
-            if let Some(outage) = self.outage(node) {
+            if let Some(outage) = self.outage(node).filter(|outage| !self.is_slow(node, *outage)) {
                 return Err(outage);
             }
         }
@@ -194,6 +205,12 @@ impl Investigation {
                 Err(self.outage(node).unwrap_or(NoAnswer::Unexplained))
             }
         }
+    }
+
+    /// Returns whether the leader still hears a daemon that has missed the deadline of a test.
+    fn is_slow(&self, node: NodeId, outage: NoAnswer) -> bool {
+        let is_ready = self.member.replica().nodes.get(&node).is_some_and(|node| node.state == NodeState::Ready);
+        outage == NoAnswer::Outage(Outage::DaemonHung) && is_ready && self.member.store().live_leader().is_some()
     }
 
     /// Returns the outage of a node, according to the latest test.

@@ -7,7 +7,8 @@ use std::path::PathBuf;
 
 use jiff::Timestamp;
 use nix::sys::signal::Signal;
-use pontoon_proto::v1::ContainerRun;
+use pontoon_proto::one_line;
+use pontoon_proto::v1::{ContainerRun, FailedCheck};
 use pontoon_rules::containers::ineffective::ContainerSettings;
 use pontoon_rules::containers::inventory::Binding;
 use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
@@ -32,6 +33,8 @@ const SIGRTMIN: i32 = 34;
 const SIGRTMAX: i32 = 64;
 /// Maximum length of an alias that the cluster accepts, in bytes.
 const MAX_ALIAS_BYTES: usize = 255;
+/// Maximum length of a health check's output in an answer, in characters.
+const MAX_CHECK_OUTPUT: usize = 300;
 
 /// `GET /version`.
 #[derive(Debug, Default, Deserialize)]
@@ -310,9 +313,19 @@ pub(super) struct HealthChecks {
 struct HealthCheck {
     end: String,
     exit_code: i64,
+    #[serde(deserialize_with = "none_is_empty")]
+    output: String,
 }
 
 impl HealthChecks {
+    /// Returns the last check with its last line of output, if the check has failed.
+    fn failed(&self) -> Option<FailedCheck> {
+        let check = self.log.last().filter(|check| check.exit_code != 0)?;
+        let line = one_line(check.output.trim().lines().last().unwrap_or_default());
+
+        Some(FailedCheck { exit_code: check.exit_code, output: format!("{line:.MAX_CHECK_OUTPUT$}") })
+    }
+
     /// Returns whether the last check has failed, and has ended after `time`.
     pub(super) fn has_failed_since(&self, time: Timestamp) -> bool {
         let failed = self.log.last().filter(|check| check.exit_code != 0);
@@ -454,6 +467,7 @@ impl Inspection {
             shares_with: self.host_config.network_mode.strip_prefix("container:").unwrap_or_default().to_owned(),
             networks: self.network_settings.networks.keys().cloned().collect(),
             has_old_namespace: false,
+            failed_check: self.state.health.failed(),
             dropped_network: self.dropped_network().unwrap_or_default().to_owned(),
         }
     }

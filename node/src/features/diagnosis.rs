@@ -13,11 +13,13 @@
 //! - `default_routes`: a container's use of the address on its default route
 //! - `losses`: the places that lose packets, as the latest traces have found them
 //! - `advice`: commands for this host's firewall
+//! - `patience`: further tries on an overloaded host
 
 pub(crate) mod advice;
 pub(crate) mod default_routes;
 pub(crate) mod locate;
 pub(crate) mod losses;
+pub(crate) mod patience;
 pub(crate) mod traces;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -25,12 +27,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
-use pontoon_proto::v1::NamespaceTrace;
-use pontoon_rules::diagnosis::doctor::{self, ClusterView, Finding};
+use pontoon_proto::v1::{NamespaceTrace, Way};
+use pontoon_rules::diagnosis::doctor::{self, ClusterView, EngineSurvey, Finding};
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::object::{Endpoint, Sandbox};
+use pontoon_store::model::state::State;
 use tokio::sync::oneshot::Sender;
 use tokio::time::timeout;
 
@@ -68,8 +71,19 @@ impl Feature for Diagnosis {
         // A node whose daemon or host is silent anyway needs no firewall rule.
         let runs = |id: &NodeId| reach.place.leader.is_some() && !reach.outages.contains_key(id);
         let silent = member.paths().plain.unreached().into_iter().filter(runs).collect();
-        found(Code::BrokenPath, unreached(member, &reach.place, &silent)).collect()
+
+        // The sync with Docker reports a missing bridge.
+        let gateway = docker_gateway(reach.place.state, member.node()).filter(|way| !way.link.is_empty());
+        let closed = gateway.and_then(|way| doctor::broken_gateway(&way).or_else(|| doctor::unforwarded_gateway(&way)));
+        found(Code::BrokenPath, unreached(member, &reach.place, &silent))
+            .chain(found(Code::HostSetup, closed))
+            .collect()
     }
+}
+
+/// Returns the way to the containers on `docker_gwbridge`, if they need the bridge.
+pub(crate) fn docker_gateway(state: &State, me: NodeId) -> Option<Way> {
+    doctor::needs_docker_gateway(state, me).then(kernel::ways::to_docker_gateway)?
 }
 
 /// Runs a blocking function on a separate thread. After a timeout, the thread continues in the background.
@@ -79,7 +93,7 @@ pub(crate) async fn blocking<T: Send + 'static>(
     match timeout(BLOCKING_TIMEOUT, tokio::task::spawn_blocking(work)).await {
         Ok(Ok(result)) => result,
         Ok(Err(join_error)) => Err(join_error.to_string()),
-        Err(_) => Err(format!("no answer within {} s", BLOCKING_TIMEOUT.as_secs())),
+        Err(_) => Err(format!("{} {} s", EngineSurvey::NO_ANSWER, BLOCKING_TIMEOUT.as_secs())),
     }
 }
 

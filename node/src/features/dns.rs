@@ -12,6 +12,7 @@
 //! - `caught`: containers without Docker's resolver
 //! - `host`: sockets of an exposed host; the task of the services runs them, because they follow the host links
 //! - `client`: resolves a name as a program in a container does
+//! - `repeated`: a query of `why` that counts as the container's own
 //! - `forwarder`: forwards queries to Docker's resolver
 //! - `restricted`: outside names of a container under egress rules
 //! - `servers`, `upstream`: the name servers of such a container, and the queries to them
@@ -34,6 +35,7 @@ mod forwarder;
 pub(crate) mod host;
 mod lookup;
 mod own_servers;
+pub(crate) mod repeated;
 mod restricted;
 mod rounds;
 mod seals;

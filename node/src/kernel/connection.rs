@@ -13,8 +13,8 @@ use pontoon_rules::features::policy::PROBE_DSCP;
 use pontoon_store::model::port::{Port, Protocol};
 use socket2::{SockAddr, Socket, Type};
 
-use super::echo;
 use super::user::User;
+use super::{echo, ways};
 
 /// Maximum time for an answer. TCP repeats its first packet after a second.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(1250);
@@ -72,6 +72,7 @@ pub(crate) fn probe(question: &ProbeQuestion, user: User) -> io::Result<ProbeRes
     let sampled = if samples > 0 { probes.sample(samples, &mut result) } else { Ok(()) };
     if let Err(error) = called.and(sampled) {
         result.error = error.kind().to_string();
+        result.way = ways::to(probes.to, probes.port.map(|port| port.protocol));
     }
     Ok(result)
 }

@@ -53,6 +53,7 @@ mod sysctl;
 mod uapi;
 pub(crate) mod user;
 pub mod watch;
+pub(crate) mod ways;
 mod wireguard;
 
 use std::net::IpAddr;
@@ -79,7 +80,8 @@ pub use netns::{in_overlay, in_sandbox, sandbox};
 pub(crate) use nft::dns_catch::{CatchListener, Detour};
 pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
-    GuardReader, closed_inputs, filters, nft_crash, refuses_header_writes, table_use, trace, unanswered_flows,
+    GuardReader, closed_inputs, docker_nat, filters, nft_crash, refuses_header_writes, table_use, trace,
+    unanswered_flows,
 };
 #[doc(hidden)]
 pub use nft::{OutboundAlarm, OutboundFilter};

@@ -97,7 +97,7 @@ pub(crate) fn macs_on_host() -> BTreeMap<IpAddr, [u8; 6]> {
 }
 
 /// Returns the IP address and the MAC of an entry.
-fn addresses(message: &NeighbourMessage) -> (Option<IpAddr>, Option<[u8; 6]>) {
+pub(super) fn addresses(message: &NeighbourMessage) -> (Option<IpAddr>, Option<[u8; 6]>) {
     let mut destination = None;
     let mut mac = None;
     for attribute in &message.attributes {

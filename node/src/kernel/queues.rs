@@ -22,9 +22,15 @@ impl QueueWatch {
 
     /// Returns a queue that has delayed or dropped packets since the start, such as "tbf on eth0".
     pub(crate) fn limiting(&self) -> Option<String> {
+        Some(format!("{} on {}", self.limiting_kind()?, self.interface))
+    }
+
+    /// Returns the kind of that queue.
+    pub(super) fn limiting_kind(&self) -> Option<String> {
         let now = held_back(&self.interface)?;
-        let (kind, _) = now.iter().find(|(kind, count)| self.before.get(*kind).is_some_and(|before| before < count))?;
-        Some(format!("{kind} on {}", self.interface))
+        now.into_iter()
+            .find(|(kind, count)| self.before.get(kind).is_some_and(|before| before < count))
+            .map(|(kind, _)| kind)
     }
 }
 

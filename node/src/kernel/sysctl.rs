@@ -199,6 +199,12 @@ pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
     Ok(())
 }
 
+/// Returns the mode of `rp_filter` that counts for an interface: the larger of its own and that of `all`.
+pub(super) fn reverse_path_filter(ifname: &str) -> u32 {
+    let mode = |name| fs::read_to_string(Path::new(ROOT).join("ipv4/conf").join(name).join("rp_filter")).ok();
+    ["all", ifname].into_iter().filter_map(|name| mode(name)?.trim().parse().ok()).max().unwrap_or_default()
+}
+
 /// Lets the replies of backends pass the reverse path filter of a host link: `sysctl -w
 /// net.ipv4.conf.NAME.src_valid_mark=1 net.ipv4.conf.NAME.rp_filter=2`. Marked replies then pass even the strict mode,
 /// which udev may set later. Replies with a mark of the host need the loose mode, so the daemon restores it.

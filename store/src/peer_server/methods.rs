@@ -30,3 +30,8 @@ impl NodeMethod for v1::JudgeEgressRequest {
     const NAME: &str = "JudgeEgress";
     type Response = v1::JudgeEgressResponse;
 }
+
+impl NodeMethod for v1::RepeatLookupRequest {
+    const NAME: &str = "RepeatLookup";
+    type Response = v1::RepeatLookupResponse;
+}

@@ -104,7 +104,7 @@ fn an_audit_suggests_the_rules_under_which_an_application_works() -> Result<()> 
 }
 
 #[test]
-fn why_leaves_no_trace_and_its_commands_work_before_release() -> Result<()> {
+fn why_records_no_refusal_and_its_commands_work_before_release() -> Result<()> {
     with_far_side(&TWO, |cluster, far| {
         create_network(cluster, "shop", &format!("{ENFORCE} --ipv6"))?;
         let host = format!("{}:9100", serve_on_host(cluster)?);
@@ -135,8 +135,10 @@ fn why_leaves_no_trace_and_its_commands_work_before_release() -> Result<()> {
         ensure!(drops(cluster)?.is_empty(), "{:?}", drops(cluster)?);
 
         cluster.cli(1).run("policy allow shop --from api --out other.example.com")?;
-        judges(cluster, "api other.example.com:443", "ok", "other.example.com")?;
         is_refused(far, &api, public(11, false), 443)?;
+        // The lookup of `why` opens an allowed name, as a lookup of the container does.
+        judges(cluster, "api other.example.com:443", "ok", "other.example.com")?;
+        tcp(&api, public(11, false), 443)?;
 
         // Docker gives the default route to a bridge.
         cluster.engine(0).docker("network create aside")?;

@@ -115,7 +115,7 @@ fn a_host_that_forwards_nothing_is_named(cluster: &mut Cluster) -> Result<()> {
     let cure = "sysctl -w net.ipv4.ip_forward=1";
     wait_for("the cure", PATIENCE, || {
         let step = blames(cluster, 2, &format!("web {ROUTER}:80"), ("failure probe", "h1"))?;
-        ensure!(step["cure"].to_string().contains(cure), "{step}");
+        ensure!(step["commands"][0]["line"] == cure, "{step}");
         Ok(())
     })?;
 

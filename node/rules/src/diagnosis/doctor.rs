@@ -1,7 +1,7 @@
 //! Checks of `pontoon doctor`. Each check is a function that turns observations of this host and its cluster into
 //! findings. The daemon's `api/doctor.rs` collects the observations, and calls the checks.
 //!
-//! - `host`, `guests`, `ports`, `firewall`: the kernel's features, forwarding, ports, and the commands for a firewall
+//! - `host`, `gateway`, `guests`, `ports`, `firewall`: the kernel's features, forwarding, ports, and the commands for a firewall
 //! - `site`, `network`, `address`: pools, routes and addresses, and the limits of the kernel
 //! - `engine`, `podman`, `cni`, `discovery`: the engines and their plugins, and the discovery socket with its mounts
 //! - `cluster`, `loops`: the quorum, the peers, the clocks, and the daemon's tasks
@@ -16,6 +16,7 @@ mod discovery;
 mod encryption;
 mod engine;
 mod firewall;
+mod gateway;
 mod guests;
 mod host;
 mod host_address;
@@ -38,6 +39,8 @@ pub use discovery::{DiscoverySurvey, Inode, SocketMount, discovery, mounts_witho
 pub use encryption::{clear_packets, encryption, plain_across_nat, switch, tunnel, tunnel_keys, wireguard};
 pub use engine::{EngineSurvey, PluginSurvey, docker_gateway, driver, engine};
 pub use firewall::{Filters, HostFirewall};
+#[doc(hidden)]
+pub use gateway::{broken_gateway, needs_docker_gateway, unforwarded_gateway, untranslated_gateway};
 pub use guests::refused_guests;
 pub use host::{
     Chain, Feature, FeatureTest, HostSurvey, PortHolder, VxlanDevice, abandoned_chain, advise_in_user_namespace,

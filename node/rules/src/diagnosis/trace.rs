@@ -4,7 +4,9 @@
 //! - `script`: the temporary tables that mark the probes
 //! - `log`: the kernel's messages of one namespace, summed up
 //! - `loss`: the place at which the probes end
+//! - `cause`: the setting that stops the probes there
 
+mod cause;
 mod log;
 mod loss;
 mod plan;

@@ -6,8 +6,10 @@
 //! - `absent`: the step for a name without a running container
 //! - `waiting`: the steps for containers that wait for a rival
 //! - `engines`: what the engines know of such a name
+//! - `silence`: the way to a host that answers nothing
 //! - `step`: a step, and its further question
 //! - `names`: the step of the client's resolver
+//! - `labels`: the label that was meant to allow a connection
 //! - `moved`: the steps for a server whose address has changed
 //! - `hosts`: the steps of daemons, containers and kernels
 //! - `packets`: the steps of the path and the listener
@@ -23,11 +25,13 @@ mod egress;
 mod ends;
 mod engines;
 mod hosts;
+mod labels;
 mod moved;
 mod names;
 mod packets;
 mod probes;
 mod question;
+mod silence;
 mod step;
 mod waiting;
 
@@ -39,6 +43,8 @@ use pontoon_proto::v1::{self, Level, StepKind};
 
 #[doc(hidden)]
 pub use self::call::CallSource as Caller;
+#[doc(hidden)]
+pub use self::call::first_upstream;
 pub use self::call::{Call, CallSource, Callee};
 #[doc(hidden)]
 pub use self::egress::{CalledAddress, RestrictedClient};
@@ -46,6 +52,8 @@ pub use self::ends::{ClusterFacts, find_pairs};
 pub use self::names::RESOLVER;
 use self::probes::Probing;
 pub use self::question::Question;
+#[doc(hidden)]
+pub use self::silence::DaemonCall;
 use self::step::until_failure;
 pub use self::step::{FollowUp, Missing, WalkStep};
 use crate::cluster::hosts::Outage;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_rules::diagnosis::advertised::is_private;
-use pontoon_rules::diagnosis::why::{CallSource, NoAnswer, WalkStep};
+use pontoon_rules::diagnosis::why::{CallSource, End, NoAnswer, WalkStep};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -18,15 +18,22 @@ impl Investigation {
     /// Returns the steps of a call. `absent`: the answer if the question is about a container after all.
     pub(super) async fn walk_call(&mut self, absent: WalkStep) -> Result<Vec<WalkStep>, WalkStep> {
         let Some(caller) = self.with_facts(|facts| facts.caller(&self.question)) else { return Err(absent) };
-        let mut resolution = self.resolve(&caller).await;
-        let judged = self.judge_egress(&caller, resolution.as_ref(), &absent).await?;
+        let mut resolution = self.resolve(&caller).await?;
+        let mut judged = self.judge_egress(&caller, resolution.as_ref(), &absent).await?;
         if let Some(found) = &mut resolution {
+            self.open_address(&caller, found, &mut judged, &absent).await?;
             found.addresses.sort_by_key(|address| *address != judged.address);
         }
 
         // The egress rules can be the reason for a name without an address.
         let callee = self.with_facts(|facts| facts.callee(&self.question, &caller, resolution.as_ref(), absent));
-        let mut callee = callee.map_err(|unresolved| judged.step.clone().map_or(unresolved, WalkStep::from))?;
+        let mut callee = match (callee, &judged.step) {
+            (Ok(callee), _) => callee,
+            (Err(_), Some(refusal)) => return Err(refusal.clone().into()),
+            (Err(unresolved), None) => {
+                return Err(self.test_upstream(&caller, resolution.as_ref()).await.unwrap_or(unresolved));
+            }
+        };
 
         // A host can have addresses that the state does not know.
         let is_outside = matches!(caller, CallSource::Outside);
@@ -63,6 +70,43 @@ impl Investigation {
         Ok(self.with_facts(|facts| facts.with_default_routes(&self.question, (&caller, address), &samples, steps)))
     }
 
+    /// Looks an allowed name up as the client's program does, and judges the call again. Only then can a probe pass.
+    async fn open_address(
+        &self,
+        caller: &CallSource,
+        found: &mut v1::Resolution,
+        judged: &mut v1::JudgeEgressResponse,
+        absent: &WalkStep,
+    ) -> Result<(), WalkStep> {
+        let CallSource::Container(client) = caller else { return Ok(()) };
+        let Some(lookup) = client.opening_lookup(found, judged) else { return Ok(()) };
+        let answer = self.repeat_lookup(client, &lookup).await;
+        let Some(answer) = answer.filter(|answer| !answer.addresses.is_empty()) else { return Ok(()) };
+
+        // A server can give other addresses each time.
+        found.addresses = answer.addresses;
+        *judged = self.judge_egress(caller, Some(found), absent).await?;
+        if client.opening_lookup(found, judged).is_some() {
+            self.with_facts(|facts| facts.blame_lookup(client, found, judged));
+        }
+        Ok(())
+    }
+
+    /// Returns the step for an outside name without an address, if the name server behind Docker's resolver fails.
+    async fn test_upstream(&self, caller: &CallSource, found: Option<&v1::Resolution>) -> Option<WalkStep> {
+        let CallSource::Container(client) = caller else { return None };
+        let lookup = self.with_facts(|facts| facts.upstream_lookup(&self.question, client, found?))?;
+
+        let answer = self.repeat_lookup(client, &lookup).await?;
+        self.with_facts(|facts| facts.failed_upstream(client, &lookup.name, &answer))
+    }
+
+    /// Sends a lookup that counts as the client's own. `None`: the user is a viewer, or the client's daemon cannot.
+    async fn repeat_lookup(&self, client: &End, lookup: &v1::RepeatLookupRequest) -> Option<v1::RepeatLookupResponse> {
+        let node = self.may_probe_outside.then_some(client.endpoint.node)?;
+        self.daemon.slot.call(node, lookup, FACTS_TIMEOUT).await.ok()?
+    }
+
     /// Asks the client's host about the egress rules. The answer is empty if the rules play no part.
     async fn judge_egress(
         &self,
@@ -83,24 +127,24 @@ impl Investigation {
     }
 
     /// Looks the called name up as the caller does. For the outside, this host's resolver stands in.
-    async fn resolve(&self, caller: &CallSource) -> Option<v1::Resolution> {
-        let name = self.question.called_name()?;
+    async fn resolve(&self, caller: &CallSource) -> Result<Option<v1::Resolution>, WalkStep> {
+        let Some(name) = self.question.called_name() else { return Ok(None) };
 
-        match caller {
+        Ok(match caller {
             CallSource::Container(client) => {
-                let facts = self.ask_end(client.endpoint.node, client.resolving(name)).await.ok()?;
-                facts.resolution
+                let facts = self.ask_end(client.endpoint.node, client.resolving(name)).await;
+                facts.map_err(|silence| client.unasked(silence))?.resolution
             }
             // The state has the address of a node.
             CallSource::Outside if self.with_facts(|facts| facts.called_node(&self.question).is_some()) => None,
             CallSource::Outside => {
-                let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((name, 0))).await else { return None };
+                let Ok(Ok(found)) = timeout(LOOKUP_TIMEOUT, lookup_host((name, 0))).await else { return Ok(None) };
                 let mut found = Vec::from_iter(found);
                 found.sort();
 
                 let addresses = found.iter().map(|address| address.ip().to_string()).collect();
                 Some(v1::Resolution { addresses, ..Default::default() })
             }
-        }
+        })
     }
 }

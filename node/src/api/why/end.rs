@@ -20,7 +20,7 @@ use tokio::time::{sleep, timeout};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::features::diagnosis::default_routes::SampledContainer;
-use crate::features::diagnosis::{Running, advice, blocking, process, running, user_of};
+use crate::features::diagnosis::{Running, advice, blocking, process, running, traces, user_of};
 use crate::features::dns::client::ResolverFiles;
 use crate::features::relay::chooser;
 use crate::kernel::container_files::ContainerRoot;
@@ -205,7 +205,7 @@ fn in_container(question: &v1::EndQuestion, sandbox: &Sandbox, user: User) -> io
             excused: question.excused,
             ..Default::default()
         };
-        facts.probes.push(connection::probe(&probe, user)?);
+        facts.probes.push(traces::probe_from(sandbox, &probe, user)?);
     }
     Ok(facts)
 }

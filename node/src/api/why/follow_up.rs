@@ -6,7 +6,7 @@ use pontoon_rules::diagnosis::why::{FollowUp, Missing, WalkStep};
 use pontoon_store::model::object::Node;
 
 use super::Investigation;
-use crate::features::diagnosis::locate;
+use crate::features::diagnosis::{locate, traces};
 use crate::requests::inquiry::MAX_CALLS;
 
 /// Maximum number of walks with a further question.
@@ -17,7 +17,9 @@ impl Investigation {
     pub(super) async fn follow_up(&mut self, mut walks: Vec<&mut Vec<WalkStep>>) {
         walks.sort_by_key(|steps| steps.len());
         let last_steps = walks.into_iter().filter_map(|steps| steps.last_mut());
-        let mut steps: Vec<_> = last_steps.filter(|step| step.follow_up().is_some()).take(MAX_FOLLOW_UPS).collect();
+        let (mut steps, others): (Vec<_>, Vec<_>) = last_steps.partition(|step| step.follow_up().is_some());
+        steps.truncate(MAX_FOLLOW_UPS);
+        join_all(Vec::from_iter(others.into_iter().take(MAX_FOLLOW_UPS).map(|step| self.call_daemon(step)))).await;
 
         // Traces run at the same time. A question to the engines can change `self`, so the other questions run in turn.
         join_all(Vec::from_iter(steps.iter_mut().map(|step| self.trace(step)))).await;
@@ -43,13 +45,34 @@ impl Investigation {
         }
     }
 
+    /// Tests the way from this host to the silent host of a step, if the step has one.
+    async fn call_daemon(&self, step: &mut WalkStep) {
+        let Some(call) = self.with_facts(|facts| facts.daemon_call(step, self.member.node())) else { return };
+        let result = traces::send(&self.daemon, &self.member, call.probe()).await;
+
+        if let Some(mut failed) = result.ok().and_then(|result| call.step(&result)) {
+            self.trace(&mut failed).await;
+            step.explain_silence(failed);
+        }
+    }
+
     /// Looks for a missing container in the engines. Explains the step with the latest run, or replaces the question.
     async fn ask_engines(&mut self, step: &mut WalkStep, missing: &Missing) {
         let request = v1::InquireRequest { container: missing.name.clone(), ..Default::default() };
-        let answers = self.ask_all(missing.node.as_deref(), request).await;
+        let mut answers = self.ask_all(missing.node.as_deref(), request).await;
+        self.hide_output(answers.iter_mut().flat_map(|(_, answer)| &mut answer.containers));
 
         let runs = answers.iter().flat_map(|(node, answer)| answer.containers.iter().map(move |run| (&node.name, run)));
-        let Some((node, run)) = runs.min_by_key(|(_, run)| run.age_ms) else { return };
+        let Some((node, run)) = runs.min_by_key(|(_, run)| run.age_ms) else {
+            for (node, answer) in &answers {
+                match &answer.engine_failure {
+                    Some(failure) if missing.node.is_some() => missing.blame_engine(step, failure, &node.name),
+                    Some(failure) => step.add_silent_engine(failure, &node.name),
+                    None => {}
+                }
+            }
+            return;
+        };
 
         match missing.through_owner(&self.question, run, node) {
             Some(question) => self.question = question,

@@ -1,5 +1,6 @@
 //! This host's part in a trace: it marks probes, sends probes, and reports what its namespaces have seen.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,7 +15,7 @@ use tokio::task::spawn_blocking;
 use tokio::time::timeout;
 use tracing::debug;
 
-use super::{Diagnosis, blocking, process, running, user_of};
+use super::{Diagnosis, blocking, docker_gateway, process, running, user_of};
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::features::encryption::tunnels;
@@ -132,7 +133,12 @@ async fn results(traces: Vec<RunningTrace>) -> Vec<NamespaceTrace> {
 pub(crate) async fn finish(member: &Member, tag: u32) -> Option<Vec<NamespaceTrace>> {
     let (reply, result) = oneshot::channel();
     member.feature::<Diagnosis>().traces.lock().remove(&tag)?.send(reply).ok()?;
-    result.await.ok()
+    let mut traces = result.await.ok()?;
+
+    if let Some(host) = traces.iter_mut().find(|trace| trace.endpoint == HOST) {
+        host.docker_gateway = docker_gateway(&member.view(), member.node());
+    }
+    Some(traces)
 }
 
 /// Deletes the tables that a killed daemon has left.
@@ -177,9 +183,20 @@ pub(crate) async fn send(daemon: &Daemon, member: &Member, question: ProbeQuesti
         }
     };
 
-    let send =
-        move || kernel::in_sandbox(&sandbox, || connection::probe(&question, user)).map_err(|error| error.to_string());
+    let send = move || {
+        kernel::in_sandbox(&sandbox, || probe_from(&sandbox, &question, user)).map_err(|error| error.to_string())
+    };
     blocking(send).await
+}
+
+/// Sends probes. Must run in the namespace of the sandbox.
+pub(crate) fn probe_from(sandbox: &Sandbox, question: &ProbeQuestion, user: User) -> io::Result<ProbeResult> {
+    let mut result = connection::probe(question, user)?;
+
+    if let Some(way) = result.way.as_mut().filter(|_| !sandbox.is_host()) {
+        way.netns.clone_from(&sandbox.netns);
+    }
+    Ok(result)
 }
 
 /// Keeps the next probes of a client out of the records of an audit.

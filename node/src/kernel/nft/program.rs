@@ -300,6 +300,14 @@ pub(crate) fn filters() -> Filters {
     Filters { tool, zones: zones.collect(), has_legacy: has_legacy(), chains }
 }
 
+/// Returns the tables in which Docker translates addresses, as text. Empty: nft shows none, or cannot show all.
+pub(crate) fn docker_nat() -> String {
+    if has_legacy() {
+        return String::new();
+    }
+    ["ip nat", "ip docker-bridges"].map(|table| listing("table", table, "-st")).concat()
+}
+
 /// Returns whether the calling thread's namespace has tables of iptables-legacy.
 pub(super) fn has_legacy() -> bool {
     let names = ["ip", "ip6"].map(|ip| std::fs::read_to_string(format!("/proc/thread-self/net/{ip}_tables_names")));

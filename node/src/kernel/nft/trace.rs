@@ -1,22 +1,23 @@
 //! A trace of nftables in one namespace: `nft monitor trace`, with temporary tables that mark the probes.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io;
-use std::net::{Ipv4Addr, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::path::{Path, PathBuf};
 
 use netlink_packet_netfilter::NetfilterProtoFamily;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::if_indextoname;
 use nix::sys::socket::{setsockopt, sockopt};
-use pontoon_proto::v1::{NamespaceTrace, RuleDrop, Sighting, TraceRequest};
+use pontoon_proto::v1::{NamespaceTrace, RuleDrop, Sighting, TraceRequest, Way};
 use pontoon_proto::{ShellCommand, one_line};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Filters, HostFirewall};
 use pontoon_rules::diagnosis::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript};
 use pontoon_store::model::object::Family;
 use pontoon_store::model::object::Sandbox;
+use pontoon_store::model::port::{Port, Protocol};
 use tracing::{debug, warn};
 
 use super::listing::nested;
@@ -24,12 +25,14 @@ use super::socket::{Answer, Netfilter};
 use super::{failed, program};
 use crate::kernel::KernelError;
 use crate::kernel::netns::{self, DIRECTORY};
+use crate::kernel::queues::QueueWatch;
 use crate::kernel::sysctl;
 use crate::kernel::uapi::{
     NFNLGRP_NFTRACE, NFTA_TRACE_CHAIN, NFTA_TRACE_ID, NFTA_TRACE_IIF, NFTA_TRACE_NETWORK_HEADER, NFTA_TRACE_OIF,
     NFTA_TRACE_POLICY, NFTA_TRACE_RULE_HANDLE, NFTA_TRACE_TABLE, NFTA_TRACE_TRANSPORT_HEADER, NFTA_TRACE_VERDICT,
     NFTA_VERDICT_CODE,
 };
+use crate::kernel::ways::{Routing, Selectors};
 
 /// Room for unread messages, in bytes. Under ufw, a packet causes about a hundred.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -118,6 +121,10 @@ pub(crate) struct Trace {
     messages: Netfilter,
     /// Result of [`bad_checksums`] at the start.
     bad_checksums: u64,
+    /// Queues by their interface.
+    queues: BTreeMap<String, QueueWatch>,
+    /// `None`: the probes are pings.
+    protocol: Option<Protocol>,
 }
 
 impl Trace {
@@ -125,8 +132,11 @@ impl Trace {
         let namespace = site.open(names)?;
         let messages = netns::socket_in(&namespace, subscribe).map_err(failed("subscribe to traces"))?;
         let table = format!("{}{}", prefix(names), request.tag);
-        let bad_checksums = netns::run_in(&namespace, bad_checksums).map_err(failed("enter a namespace"))?;
-        let trace = Self { site, names: names.clone(), namespace, table, messages, bad_checksums };
+        let watch = |name: String| (name.clone(), QueueWatch::begin(&name));
+        let counters = || (bad_checksums(), devices().into_iter().map(watch).collect());
+        let (bad_checksums, queues) = netns::run_in(&namespace, counters).map_err(failed("enter a namespace"))?;
+        let protocol = request.port.parse().ok().map(|port: Port| port.protocol);
+        let trace = Self { site, names: names.clone(), namespace, table, messages, bad_checksums, queues, protocol };
 
         netns::run_in(&trace.namespace, || trace.mark(request)).map_err(failed("enter a namespace"))??;
         Ok(trace)
@@ -181,11 +191,36 @@ impl Trace {
 
             let mut sightings = log.sightings();
             for sighting in &mut sightings {
-                sighting.forwarding_off = is_forwarding_off(sighting);
+                self.add_surroundings(sighting);
             }
             let bad_checksums = bad_checksums().saturating_sub(self.bad_checksums);
-            NamespaceTrace { endpoint: 0, sightings, drops, translator, bad_checksums }
+            NamespaceTrace { endpoint: 0, sightings, drops, translator, bad_checksums, docker_gateway: None }
         })
+    }
+
+    /// Adds the settings that decide where the packets of a sighting go next. Runs in the namespace.
+    fn add_surroundings(&self, sighting: &mut Sighting) {
+        sighting.forwarding_off = is_forwarding_off(sighting);
+        if !["prerouting", "input", "postrouting"].contains(&sighting.hook.as_str()) {
+            return;
+        }
+        let (Ok(source), Ok(destination)) = (sighting.source.parse::<IpAddr>(), sighting.destination.parse()) else {
+            return;
+        };
+        let Some(mut routing) = Routing::read(destination) else { return };
+
+        let protocol = if sighting.wrapped { Some(Protocol::Udp) } else { self.protocol };
+        let arrival = (sighting.hook == "prerouting").then_some((source, sighting.incoming.as_str()));
+        let netns = self.site.path(&self.names).map(|path| path.display().to_string()).unwrap_or_default();
+        let mut way = |to, arrival| Way { netns: netns.clone(), ..routing.way(to, Selectors { arrival, protocol }) };
+        let ways = (Some(way(destination, arrival)), Some(way(source, None)));
+        (sighting.way_on, sighting.way_back) = ways;
+
+        if source.is_ipv4() {
+            sighting.reverse_path_filter = sysctl::reverse_path_filter(&sighting.incoming);
+        }
+        sighting.limiting_queue =
+            self.queues.get(&sighting.interface).and_then(QueueWatch::limiting_kind).unwrap_or_default();
     }
 
     /// Describes a drop, with the commands that let the packets pass. Runs in the namespace.

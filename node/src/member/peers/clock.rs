@@ -132,7 +132,7 @@ pub(crate) async fn compare(member: &Member, nodes: &BTreeMap<NodeId, SocketAddr
 }
 
 /// Asks a node for its identity and time: on the existing connection, or else on a new connection.
-async fn greet_member(member: &Member, address: SocketAddr) -> Option<Greeting> {
+pub(crate) async fn greet_member(member: &Member, address: SocketAddr) -> Option<Greeting> {
     let hello = async { pontoon_store::hello_member(member.store(), address, ANSWER_TIMEOUT).await.ok_or(()) };
     if let Ok(greeting) = timed(hello).await {
         return Some(greeting);

@@ -191,7 +191,7 @@ impl TraceLog {
             destination: count.latest.destination.ip().to_string(),
             interface: count.latest.outgoing.clone(),
             incoming: count.latest.incoming.clone(),
-            forwarding_off: false,
+            ..Sighting::default()
         };
         self.counts.iter().map(sighting).collect()
     }

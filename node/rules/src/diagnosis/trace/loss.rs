@@ -6,9 +6,10 @@ use pontoon_model::id::NodeId;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 
-use super::{Hook, Stage, TracePlan, Waypoint};
+use super::{Hook, Stage, TracePlan, Waypoint, cause};
 use crate::containers::labels::keys::GUEST_BRIDGES_LABEL;
-use crate::dataplane::gateway::{DOCKER_GATEWAY, enable_forwarding};
+use crate::dataplane::gateway::DOCKER_GATEWAY;
+use crate::diagnosis::way::{self, GUESS, Obstacle, is_bridge};
 
 /// Results of a trace, for each node that has answered.
 pub type Traces = BTreeMap<NodeId, Vec<NamespaceTrace>>;
@@ -22,6 +23,14 @@ pub struct Loss {
     pub cure: String,
     /// Command of the remedy.
     pub command: Option<CureCommand>,
+}
+
+impl Loss {
+    /// Returns the loss at an obstacle of a waypoint. `fate`: the observation of the trace.
+    fn at(waypoint: &Waypoint, fate: &str, Obstacle { evidence, cure, command }: Obstacle) -> Self {
+        let command = command.map(|line| CureCommand { node_name: waypoint.node_name.clone(), line });
+        Self { evidence: format!("{fate}; on {}, {evidence}", waypoint.name), cure, command }
+    }
 }
 
 /// Meaning of a trace.
@@ -49,6 +58,10 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
         losses.extend(by_rule(plan, traces, leg).or_else(|| by_counts(plan, traces, &points)));
     }
 
+    if losses.is_empty() && plan.is_refused {
+        losses.extend(redirection(plan, traces));
+    }
+
     if !losses.is_empty() {
         Located::Lost(losses)
     } else if is_complete {
@@ -56,6 +69,25 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
     } else {
         Located::Unknown
     }
+}
+
+/// Returns whether a rule that is not Docker's has set the destination. Docker's rules lead to the right server.
+fn is_foreign(translator: &str) -> bool {
+    !translator.is_empty() && !translator.contains("DOCKER") && !translator.contains(" docker-")
+}
+
+/// Returns the NAT rule that has led refused probes to another server.
+fn redirection(plan: &TracePlan, traces: &Traces) -> Option<Loss> {
+    plan.waypoints().find_map(|waypoint| {
+        let NamespaceTrace { translator, sightings, .. } = trace_of(traces, waypoint)?;
+        let destination = &sightings.iter().rfind(|sighting| is_foreign(translator) && !sighting.reply)?.destination;
+
+        Some(Loss {
+            evidence: format!("chain {translator} of {} leads the probes to {destination}", waypoint.name),
+            cure: "start the program behind that NAT rule, or remove the rule".to_owned(),
+            command: None,
+        })
+    })
 }
 
 fn trace_of<'a>(traces: &'a Traces, waypoint: &Waypoint) -> Option<&'a NamespaceTrace> {
@@ -86,10 +118,21 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
     } else {
         format!("chain {chain} of {} drops {packets} ({rule})", waypoint.name)
     };
+    if let Some(obstacle) = cause::before_drop(trace_of(traces, waypoint)?, drop) {
+        return Some(Loss::at(
+            waypoint,
+            &format!("{packets} take {}, and are dropped there", drop.interface),
+            obstacle,
+        ));
+    }
     if waypoint.container.is_none()
         && let Some(bridge) = protected_bridge(drop)
     {
         return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, waypoint)?.translator));
+    }
+
+    if drop.own && rule.contains("@opened4") {
+        return Some(Loss::at(waypoint, &evidence, Obstacle::no_forwarding()));
     }
 
     let cure = match waypoint.container {
@@ -104,9 +147,10 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
             let open = ShellCommand::new("pontoon node label").arg(&waypoint.node_name).arg(label);
             format!("Pontoon keeps the guests of a bridge from the cluster; if they are nodes, run {open}")
         }
-        _ if drop.own && rule.contains("@opened4") => {
-            format!("{} forwards no IPv4 packets: run sysctl -w net.ipv4.ip_forward=1 there", waypoint.node_name)
-        }
+        _ if drop.own && chain.contains(".egress ") => format!(
+            "this rule is Pontoon's, and applies the egress rules; {GUESS}, if a rule allows the call: a rule of the host \
+             sets the packet's priority after mangle, so move that rule; also see pontoon status"
+        ),
         _ if drop.own => format!("this rule is Pontoon's: pontoon status on {} shows its view", waypoint.node_name),
         Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
         None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
@@ -128,10 +172,6 @@ fn protected_bridge(RuleDrop { chain, rule, interface, .. }: &RuleDrop) -> Optio
 
     let is_of_docker = chain.contains(" filter DOCKER") || chain.contains(" docker-bridges ");
     (is_of_docker && !chain.ends_with(" DOCKER-USER")).then_some(interface)
-}
-
-fn is_bridge(interface: &str) -> bool {
-    interface.starts_with("br-") || interface.starts_with("docker")
 }
 
 /// Returns the loss at Docker's protection of a bridge. `translator`: the chain that has set the destination, if any.
@@ -251,24 +291,18 @@ fn by_counts(plan: &TracePlan, traces: &Traces, points: &[Point<'_>]) -> Option<
     let Explanation { fate, guess } = gap.explain();
     let evidence = format!("{some}{} {fate}{}", noun(plan, last.stage.is_reply), translated(gap.seen.translator));
 
-    let Seen { waypoint, hook, has_passed, sighting, .. } = gap.seen;
-    if hook == Hook::Prerouting && has_passed && sighting.forwarding_off && waypoint.container.is_none() {
-        return Some(Loss {
-            evidence: format!("{evidence}: forwarding is off on {}", sighting.incoming),
-            cure: "switch forwarding on, also in the settings of the program that manages the interface".to_owned(),
-            command: Some(CureCommand {
-                node_name: waypoint.node_name.clone(),
-                line: enable_forwarding(&sighting.incoming).to_string(),
-            }),
-        });
-    }
-
+    let Seen { waypoint, hook, sighting, .. } = gap.seen;
     let has_bad_checksums = trace_of(traces, waypoint).is_some_and(|trace| trace.bad_checksums > 0);
     if hook == Hook::Input && last.stage.is_wrapped && has_bad_checksums {
         return Some(damage(&evidence, last, points));
     }
 
-    Some(Loss { evidence, cure: format!("a guess, because no rule of nftables drops them: {guess}"), command: None })
+    // An interface, a route or a missing rule stops all probes, and only a queue stops some.
+    let in_queue = cause::in_queue(hook, sighting).map(|obstacle| (waypoint.clone(), obstacle));
+    Some(match in_queue.or_else(|| gap.obstacle(traces, points).filter(|_| next.packets == 0)) {
+        Some((place, obstacle)) => Loss::at(&place, &evidence, obstacle),
+        None => Loss { evidence, cure: format!("{GUESS}: {guess}"), command: None },
+    })
 }
 
 /// Returns the command that lets the kernel compute the checksums in place of a card.
@@ -316,6 +350,38 @@ impl Gap<'_> {
     /// Returns whether the gap lies between the last stage of the requests and the first stage of the answers.
     fn is_at_turn(&self) -> bool {
         self.from.is_reply != self.to.is_reply
+    }
+
+    /// Returns the setting that explains the gap, with its place. `points`: the whole leg.
+    fn obstacle(&self, traces: &Traces, points: &[Point<'_>]) -> Option<(Waypoint, Obstacle)> {
+        let Seen { waypoint, hook, has_passed, sighting, translator } = self.seen;
+        let host = waypoint.its_host();
+        // The way to a wrong destination explains nothing.
+        if !has_passed || hook == Hook::Postrouting && is_foreign(translator) {
+            return None;
+        }
+
+        let misses_own_host = hook == Hook::Postrouting && !self.to.is_wrapped && self.to.waypoints == [host.clone()];
+        if misses_own_host
+            && waypoint.container.is_some()
+            && let Some(obstacle) = trace_of(traces, &host)?.docker_gateway.as_ref().and_then(way::dead_gateway)
+        {
+            return Some((host, obstacle));
+        }
+
+        // Without NAT, the probes go on, and their answers get lost at a later place.
+        let requests = points.iter().filter(|point| !point.stage.is_reply && !point.stage.is_wrapped);
+        let of_own_host =
+            |seen: &Seen<'_>| seen.hook == Hook::Postrouting && *seen.waypoint == self.first.waypoint.its_host();
+        let untranslated = requests.filter_map(|point| point.seen).find(of_own_host).and_then(|seen| {
+            let obstacle = cause::without_nat(seen.sighting).filter(|_| self.first.waypoint.container.is_some())?;
+            Some((seen.waypoint.clone(), obstacle))
+        });
+
+        let here = cause::behind(hook, sighting, self.is_at_turn(), waypoint.container.is_none());
+        let has_left_cluster = hook == Hook::Postrouting && self.is_at_turn();
+        let foreign = || cause::with_foreign_source(sighting, &self.first.sighting.source).filter(|_| has_left_cluster);
+        untranslated.or_else(|| Some((waypoint.clone(), here.or_else(foreign)?)))
     }
 
     fn explain(&self) -> Explanation {

@@ -82,6 +82,8 @@ pub struct TracePlan {
     request: TraceRequest,
     /// Paths that lose packets independently: one round trip, or both directions of a tunnel.
     pub(super) legs: Vec<Vec<Stage>>,
+    /// True if the probes get a refusal, which passes each place as an answer does.
+    pub(super) is_refused: bool,
 }
 
 impl TracePlan {
@@ -100,7 +102,19 @@ impl TracePlan {
             ..TraceRequest::default()
         };
         let probe = ProbeQuestion { endpoint: client.endpoint(), ..probe };
-        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg] }
+        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg], is_refused: false }
+    }
+
+    /// Also follows the answers to datagrams, for a server whose answers are missing.
+    pub(crate) fn with_answers(mut self) -> Self {
+        for leg in &mut self.legs {
+            leg.extend(back(leg));
+        }
+        self
+    }
+
+    pub(crate) fn refused(self, is_refused: bool) -> Self {
+        Self { is_refused, ..self }
     }
 
     /// Follows the probes between two hosts, in both directions. `None`: NAT changes the addresses.
@@ -125,7 +139,7 @@ impl TracePlan {
         }
 
         let back = back(&there);
-        Some(Self { probes, request, legs: vec![there, back] })
+        Some(Self { probes, request, legs: vec![there, back], is_refused: false })
     }
 
     /// Returns the request for each node.

@@ -176,6 +176,10 @@ impl ClusterFacts<'_> {
                 .followed_by(Missing::stopped(endpoint, node)),
             BackendState::Unhealthy => {
                 docker(failure(why, "read the backend's log, and restart it"), "restart", endpoint, node)
+                    .followed_by(Missing::stopped(endpoint, node))
+            }
+            BackendState::Starting => {
+                failure(why, "wait for the backend, or read its log").followed_by(Missing::stopped(endpoint, node))
             }
             BackendState::HostDown => failure(why, "start that host, or start a backend on another host"),
             _ => failure(why, "wait for the backend, or read its log"),

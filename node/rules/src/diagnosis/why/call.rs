@@ -4,6 +4,7 @@
 //! finds the published port, or the port of `docker run -p`, behind the address.
 
 mod forwarded;
+mod lookups;
 mod published;
 mod restricted;
 
@@ -14,6 +15,7 @@ use pontoon_model::object::{Node, NodeState};
 use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
 
 use self::forwarded::Forwarded;
+pub use self::lookups::first_upstream;
 use self::published::Published;
 use super::probes::{self, Probing};
 use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names, until_failure};
@@ -59,6 +61,8 @@ pub struct Call {
     is_to_host: bool,
     /// Step that replaces a success, because the probes have not come from outside.
     doubt: Option<WalkStep>,
+    /// Step for a client container that has no route to the address.
+    without_route: Option<WalkStep>,
 }
 
 impl End {
@@ -209,6 +213,7 @@ impl ClusterFacts<'_> {
         // A packet to loopback never leaves the client's namespace.
         let mut stages = if address.is_loopback() { Vec::new() } else { host_stages(&client, called_host.clone()) };
         stages.extend(published.as_ref().and_then(Published::stage));
+        stages.extend(forwarded.as_ref().and_then(|forwarded| forwarded.stage(&client)));
 
         let calls_itself = is_from_outside && called_host.as_ref() == Some(&client);
         let doubt = calls_itself.then(|| {
@@ -219,7 +224,41 @@ impl ClusterFacts<'_> {
         let reaches_container = published.as_ref().is_some_and(|published| !published.pairs.is_empty());
         let probe = probes::to(address, question.port, reaches_container);
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
-        Ok(Call { known, probing, published, forwarded, is_to_host: owner.is_some(), doubt })
+        let without_route = self.without_route(caller, address);
+        Ok(Call { known, probing, published, forwarded, is_to_host: owner.is_some(), doubt, without_route })
+    }
+
+    /// Returns whether a client has only internal networks of the cluster.
+    fn is_internal(&self, client: &End) -> bool {
+        let mut networks =
+            self.interfaces(&client.endpoint).into_iter().map(|own| self.state.networks.get(&own.network));
+        networks.all(|network| network.is_some_and(|network| network.internal))
+    }
+
+    /// Returns the step for a client on internal networks.
+    fn confined(kind: StepKind, effect: &str) -> WalkStep {
+        failure(
+            kind,
+            format!("{effect}: its networks are internal"),
+            "connect the client to a network that is not internal",
+        )
+    }
+
+    /// Returns the step for the case that a client container has no route to an address.
+    fn without_route(&self, caller: &CallSource, address: IpAddr) -> Option<WalkStep> {
+        let CallSource::Container(client) = caller else { return None };
+        let evidence = format!("{client} has no route to {address}");
+        let mut addresses = self.interfaces(&client.endpoint).into_iter().flat_map(|own| own.used_addresses());
+
+        Some(if self.is_internal(client) {
+            Self::confined(StepKind::Probe, &evidence)
+        } else if address.is_ipv6() && !addresses.any(|own| own.is_ipv6()) {
+            failure(StepKind::Probe, evidence, "call an IPv4 address, or put the client on a network with --ipv6")
+        } else {
+            let cure =
+                "restart the container, which restores its default route, and correct the program that removes it";
+            hosts::docker(failure(StepKind::Probe, evidence, cure), "restart", &client.endpoint, &client.node)
+        })
     }
 
     /// Returns the host that plays the outside client: best this host, and the called host only as the last choice.
@@ -295,6 +334,11 @@ impl Call {
     }
 
     fn probe_step(&self, result: &ProbeResult) -> WalkStep {
+        let has_no_route = result.way.as_ref().is_some_and(|way| way.routes.is_empty() && way.link.is_empty());
+        if let Some(step) = self.without_route.as_ref().filter(|_| has_no_route) {
+            return step.clone();
+        }
+
         let guess = match result.error.as_str() {
             _ if self.probing.probe.address.parse().is_ok_and(|address: IpAddr| address.is_loopback()) => {
                 "this address never leaves the client's own container, so call the server by its name"

@@ -10,10 +10,12 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{JudgeEgressRequest, JudgeEgressResponse, StepKind};
 
 use super::WalkStep;
+use super::labels::{clause_about, rule_cure};
+use crate::containers::labels::allow_out;
 use crate::containers::labels::keys::ALLOW_OUT_LABEL;
 use crate::diagnosis::warnings::{Code, Warning};
 use crate::features::egress::drops::{endpoints_with, exact_target, targets_for};
-use crate::features::egress::rights::{Destination, Rights, identity_of};
+use crate::features::egress::rights::{Destination, Permit, Rights, identity_of};
 use crate::features::egress::surroundings::Zone;
 
 /// An address that a container calls, as its host knows the address.
@@ -39,6 +41,8 @@ pub struct RestrictedClient<'a> {
     /// Network with the strictest mode.
     network: &'a Network,
     rights: Rights,
+    /// Clause about the container's label with egress rules.
+    label: Option<String>,
     /// The container's addresses at filtered ports.
     sources: &'a [IpAddr],
     /// Problems of the filter that concern the container.
@@ -69,6 +73,9 @@ impl<'a> RestrictedClient<'a> {
             selector: identity_of(state, endpoint).selector(),
             network,
             rights: Rights::of(state, &endpoints),
+            label: clause_about(&identity_of(state, endpoint), ALLOW_OUT_LABEL, |text| {
+                allow_out::parse(text).find_map(Result::err)
+            }),
             sources,
             problems,
         })
@@ -118,12 +125,13 @@ impl<'a> RestrictedClient<'a> {
             targets.extend(name.filter(|name| !self.rights.allows_name(name)).and_then(exact_target));
             targets.dedup();
 
-            let call = format!("{traffic} from {} to {address}{}", self.name, self.exclusion(zone));
+            let idle = self.idle_rule(after_lookup, traffic).unwrap_or_default();
+            let call = format!("{traffic} from {} to {address}{}{idle}", self.name, self.exclusion(zone));
             let unprobed = "the audit lets the call pass without a rule, and would record a probe".to_owned();
             return Some(Ruling { step: self.lacks_rule(&call, &targets, traffic), unprobed });
         };
 
-        let rule = permit.rule.map_or_else(|| format!("the label {ALLOW_OUT_LABEL}"), |id| format!("rule {id}"));
+        let rule = origin(permit);
         let step =
             match name.filter(|name| !self.is_enforced() && !self.rights.allows_name(name)).and_then(exact_target) {
                 Some(name) => self.lacks_rule(&format!("{} to look up {name}", self.name), &[name], traffic),
@@ -171,11 +179,22 @@ impl<'a> RestrictedClient<'a> {
         }
     }
 
+    /// Returns the clause about a rule for the called name that cannot open the name's address.
+    fn idle_rule(&self, to: Destination<'_>, traffic: Traffic) -> Option<String> {
+        let name = to.names.first()?;
+        let (target, permit) = self.rights.rule_for(Destination { zone: Zone::Internet, ..to }, traffic)?;
+        Some(format!(
+            "; {} allows {target}, but {name} leads to an address that this target cannot open",
+            origin(permit)
+        ))
+    }
+
     /// Returns the step for a missing rule, with a command for each target. In an audit, the step is only a warning.
     fn lacks_rule(&self, call: &str, targets: &[Target], traffic: Traffic) -> WalkStep {
         let network = &self.network.name;
-        let evidence = format!("no egress rule of network {network} ({}) allows {call}", self.rights.mode);
-        let cure = if traffic == Traffic::Icmp { "ask for TO:PORT, or add a rule for ping" } else { "add a rule" };
+        let label = self.label.as_deref().unwrap_or_default();
+        let evidence = format!("no egress rule of network {network} ({}) allows {call}{label}", self.rights.mode);
+        let cure = rule_cure(traffic, self.label.is_some());
         let step = WalkStep::failure(StepKind::Egress, evidence, cure).tolerated(!self.is_enforced());
 
         targets.iter().fold(step, |step, target| {
@@ -185,12 +204,16 @@ impl<'a> RestrictedClient<'a> {
     }
 }
 
+/// Names the origin of a rule.
+fn origin(permit: &Permit) -> String {
+    permit.rule.map_or_else(|| format!("the label {ALLOW_OUT_LABEL}"), |id| format!("rule {id}"))
+}
+
 #[cfg(test)]
 mod tests {
     use pontoon_proto::v1::Level;
 
     use super::*;
-    use crate::features::egress::rights::Permit;
     use crate::fixtures::{endpoint, network, state};
 
     fn called(address: &str, zone: Zone) -> CalledAddress {
@@ -205,6 +228,7 @@ mod tests {
             selector: "name=api".to_owned(),
             network: &network(1, false, false),
             rights: Rights { mode, permits: [("*.example.org".parse().unwrap(), [permit].into())].into() },
+            label: None,
             sources: &["172.18.0.2".parse().unwrap()],
             problems: &[Code::EgressUnfiltered.with("api is on network side", "disconnect it")],
         };
@@ -274,7 +298,8 @@ mod tests {
             ("192.168.1.2", Zone::Private, "which is not on the internet, so no wildcard opens it"),
         ] {
             let step = judge(PolicyMode::Enforce, "a.example.org", &[called(address, zone)]).step.unwrap();
-            assert!(step.evidence.ends_with(&format!("{address}, {clause}")), "{step:?}");
+            let rule = "the label pontoon.allow-out allows *.example.org, but a.example.org leads to an address";
+            assert!(step.evidence.contains(&format!("{address}, {clause}; {rule}")), "{step:?}");
         }
     }
 

@@ -11,10 +11,13 @@ use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
+use super::labels::{clause_about, rule_cure};
 use super::question::Called;
 use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ContainerFacts;
+use crate::containers::labels::allow;
+use crate::containers::labels::keys::ALLOW_LABEL;
 use crate::containers::single;
 use crate::containers::workloads::on_all_networks;
 use crate::diagnosis::trace::TracePlan;
@@ -355,14 +358,16 @@ impl<'a> ClusterFacts<'a> {
             return WalkStep::ok(StepKind::Policy, format!("a rule allows {traffic} from {}", rule.from));
         }
 
+        let label = clause_about(&to, ALLOW_LABEL, |text| allow::parse(text).find_map(Result::err));
         let evidence = format!(
-            "no rule of network {} ({}) allows {traffic} from {} to {}",
+            "no rule of network {} ({}) allows {traffic} from {} to {}{}",
             network.name,
             network.policy(),
             client.name,
-            server.name
+            server.name,
+            label.as_deref().unwrap_or_default()
         );
-        let cure = if question.port.is_some() { "add a rule" } else { "ask for TO:PORT, or add a rule for ping" };
+        let cure = rule_cure(traffic, label.is_some());
 
         let mut allow = ShellCommand::new("pontoon policy allow").arg(&network.name).option("--from", from.selector());
         for term in policy.server_terms(&to) {

@@ -3,7 +3,7 @@
 use pontoon_model::object::Endpoint;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{ContainerRun, StepKind};
+use pontoon_proto::v1::{ContainerRun, Finding, StepKind};
 
 use super::question::Called;
 use super::{FollowUp, Missing, Question, WalkStep};
@@ -11,6 +11,8 @@ use crate::diagnosis::events::has_failed;
 
 /// Time after which Docker takes a start for a success, in milliseconds.
 const STABLE_MS: u64 = 10_000;
+/// Exit codes of a shell for a program that it cannot run or find.
+const UNRUNNABLE: [i64; 2] = [126, 127];
 
 impl Missing {
     /// Returns the question for the container with a called name.
@@ -18,7 +20,7 @@ impl Missing {
         FollowUp::Engines(Self { name: called.name.clone(), node: called.node.clone() })
     }
 
-    /// Returns the question for a stopped container. `None`: the container is not Docker's.
+    /// Returns the question for a stopped or unhealthy container. `None`: the container is not Docker's.
     pub(super) fn stopped(endpoint: &Endpoint, node: &str) -> Option<FollowUp> {
         let missing = Self { name: endpoint.name.clone(), node: Some(node.to_owned()) };
         endpoint.is_of_docker().then_some(FollowUp::Engines(missing))
@@ -35,8 +37,19 @@ impl Missing {
 
     /// Makes a step exact with the container that the engine of a node has.
     pub fn explain(&self, step: &mut WalkStep, state: &State, question: &Question, run: &ContainerRun, node: &str) {
+        let is_backend = step.message.kind() == StepKind::Service && self.node.is_some();
         let mut exact = match run.status.as_str() {
             _ if is_in_loop(run) => restart_loop(run, node),
+            "paused" if is_backend => WalkStep::failure(
+                StepKind::Container,
+                format!("{} on {node} is paused", run.name),
+                "resume the container",
+            )
+            .run(node, ShellCommand::new("docker unpause").arg(&run.name)),
+            "running" if is_backend => match failed_check(run, node) {
+                Some(step) => step,
+                None => return,
+            },
             "running" | "paused" => running(state, question, run, node),
             _ => ended(run, node),
         };
@@ -52,6 +65,48 @@ impl Missing {
 
         *step = exact;
     }
+
+    /// Makes the step for a stopped container exact with the finding of `doctor` about the engine of its node.
+    #[doc(hidden)]
+    pub fn blame_engine(&self, step: &mut WalkStep, failure: &Finding, node: &str) {
+        let evidence = format!("{}; on {node}, {}", step.message.evidence, failure.evidence);
+
+        *step = WalkStep::failure(step.message.kind(), evidence, "start Docker, and then the container")
+            .run(node, "systemctl start docker")
+            .run(node, ShellCommand::new("docker start").arg(&self.name));
+    }
+}
+
+impl WalkStep {
+    /// Adds an engine that may have the container behind an unknown name, and does not answer.
+    #[doc(hidden)]
+    pub fn add_silent_engine(&mut self, failure: &Finding, node: &str) {
+        self.message.evidence += &format!("; on {node}, {}", failure.evidence);
+        self.message.cure =
+            format!("if the container belongs on {node}: {}; otherwise {}", failure.cure, self.message.cure);
+    }
+}
+
+/// Returns the step for a container whose latest health check has failed.
+pub(super) fn failed_check(run: &ContainerRun, node: &str) -> Option<WalkStep> {
+    let check = run.failed_check.as_ref()?;
+    let output = if check.output.is_empty() { String::new() } else { format!(": {}", check.output) };
+    let evidence = format!("the health check fails in {} on {node} (exit code {}{output})", run.name, check.exit_code);
+
+    // Most checks end with `|| exit 1`, which hides the shell's code.
+    let lacks_program = [": not found", "command not found", "executable file not found"];
+    if UNRUNNABLE.contains(&check.exit_code) || lacks_program.iter().any(|words| check.output.contains(words)) {
+        let cure =
+            "the check cannot run its program: correct the healthcheck or the image, and create the container again";
+        return Some(WalkStep::failure(StepKind::Container, evidence, cure));
+    }
+
+    let cure =
+        "unless the server is still starting, mend it or restart it; if the server works, correct the healthcheck";
+    Some(
+        WalkStep::failure(StepKind::Container, evidence, cure)
+            .run(node, ShellCommand::new("docker restart").arg(&run.name)),
+    )
 }
 
 /// Returns whether a container is in a restart loop. Such a container also runs for moments.

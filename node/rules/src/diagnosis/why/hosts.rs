@@ -6,9 +6,10 @@ use pontoon_model::object::Endpoint;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
-use super::engines::{is_in_loop, restart_loop};
+use super::engines::{failed_check, is_in_loop, restart_loop};
 use super::{ContainerPair, End, EndAnswer, Missing, NoAnswer, PairFacts, WalkStep};
 use crate::cluster::hosts::Outage;
+use crate::diagnosis::doctor::EngineSurvey;
 
 /// Adds a command of Docker, or the same command of podman, if the container has one of these engines.
 pub(super) fn docker(step: WalkStep, verb: &'static str, endpoint: &Endpoint, node: &str) -> WalkStep {
@@ -55,18 +56,23 @@ pub(super) fn silent(node: &str, silence: NoAnswer, effect: &str) -> WalkStep {
 
     match silence {
         NoAnswer::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
-        NoAnswer::Unexplained => failure("does not answer this node", format!("ask on {node}")),
+        NoAnswer::Unexplained => WalkStep {
+            silent_node: Some(node.into()),
+            ..failure("does not answer this node", format!("ask on {node}"))
+        },
         NoAnswer::Outage(outage) => {
             let down = |cure| failure(&format!("is down: {}", outage.cause()), cure);
+            let unreached = |cure| WalkStep { silent_node: Some(node.into()), ..down(cure) };
             match outage {
-                Outage::HostDown => down(format!("start the host of {node}, or repair its link")),
+                Outage::HostDown => unreached(format!("start the host of {node}, or repair its link")),
+                Outage::PortBlocked => {
+                    unreached(format!("allow the ports of pontoond between the hosts; see pontoon doctor on {node}"))
+                }
                 Outage::DaemonDown | Outage::DaemonHung => {
                     down("start the daemon; new containers and their names need it".to_owned())
                         .run(node, "systemctl restart pontoond".to_owned())
                 }
-                Outage::PortBlocked | Outage::DataLost | Outage::OtherNode | Outage::Recovered => {
-                    down("see pontoon status".to_owned())
-                }
+                Outage::DataLost | Outage::OtherNode | Outage::Recovered => down("see pontoon status".to_owned()),
             }
         }
     }
@@ -100,6 +106,11 @@ pub(super) fn containers(pair: &ContainerPair, facts: PairFacts<'_>, works: bool
         |state, cure| WalkStep::failure(StepKind::Container, format!("{server} {state}"), cure).tolerated(true);
     let run = if facts.client.is_some() { "both run".to_owned() } else { format!("{server} runs") };
     match server.endpoint.service.health {
+        Some(Health::Unhealthy)
+            if let Some(step) = server_facts.run.as_ref().and_then(|run| failed_check(run, &server.node)) =>
+        {
+            step.tolerated(true)
+        }
         Some(Health::Unhealthy) => {
             docker(warning("is unhealthy", "read its log, and restart it"), "restart", &server.endpoint, &server.node)
         }
@@ -117,6 +128,9 @@ pub(super) fn kernel(kind: StepKind, own: &End, peer: &End, facts: Option<&EndFa
 
     if !facts.knows_peer {
         WalkStep::failure(kind, format!("{node} has not learnt of {peer}"), doctor)
+    } else if facts.failure.starts_with(EngineSurvey::NO_ANSWER) {
+        let evidence = format!("cannot test the connection: {node} is slow, and has not finished its tests");
+        WalkStep::failure(kind, evidence, format!("check the load of {node}, and ask again"))
     } else if !facts.failure.is_empty() {
         WalkStep::failure(kind, format!("the kernel of {node} lacks an object: {}", facts.failure), doctor)
     } else if facts.source.parse() != Ok(own.address) {

@@ -14,10 +14,10 @@ use crate::features::movable::RIVALS_CURE;
 pub const RESOLVER: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 11));
 
 /// Port of a name server.
-const DNS_PORT: Port = Port { number: 53, protocol: Protocol::Udp };
+pub(super) const DNS_PORT: Port = Port { number: 53, protocol: Protocol::Udp };
 
 /// Cure for a container whose `/etc/resolv.conf` has a foreign name server.
-const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
+pub(super) const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
                              create the container again; dns: in the compose file sets your own servers";
 
 /// Cure for a silent name server in a container of podman or CNI.
@@ -51,7 +51,7 @@ pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFa
                 "remove the name from the client's extra_hosts, --add-host or hostname, and create the container again";
             failure(evidence, cure).tolerated(right.is_some())
         }
-        (Some(right), _) => resolved(client, name, &format!("{right}, for {server}"), found),
+        (Some(right), _) => resolved(client, name, &leading_to(pair, found, right), found),
         (None, _) if let Some(foreign) = foreign_server(client, found) => {
             let evidence =
                 format!("/etc/resolv.conf of {client} has the name server {foreign}, which does not know {server}");
@@ -70,12 +70,24 @@ pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFa
     }
 }
 
+/// Describes the address in an answer that leads to the tested server. `first`: the first right address.
+fn leading_to(pair: &ContainerPair, found: &Resolution, first: &str) -> String {
+    let server = pair.server();
+    let service = pair.service.iter().map(|service| &service.address);
+    let mut own = server.endpoint.addresses.iter().chain(service).map(IpAddr::to_string);
+
+    match own.find(|address| found.addresses.contains(address)) {
+        Some(address) => format!("{address}, for {server}"),
+        None => first.to_owned(),
+    }
+}
+
 fn failure(evidence: String, cure: &str) -> WalkStep {
     WalkStep::failure(StepKind::Name, evidence, cure)
 }
 
 /// Returns the name server that has answered in place of Docker's resolver, or that is the only one.
-fn foreign_server<'a>(client: &End, found: &'a Resolution) -> Option<&'a String> {
+pub(super) fn foreign_server<'a>(client: &End, found: &'a Resolution) -> Option<&'a String> {
     let mut asked = [&found.server].into_iter().chain(&found.silent).filter(|server| !server.is_empty());
     let has_docker = asked.clone().any(|server| server.parse() == Ok(RESOLVER));
 
@@ -113,6 +125,10 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
         without_resolver(client)
     } else if is_docker && !found.unanswered.is_empty() && !found.unanswered.eq_ignore_ascii_case(name) {
         return silent_search(client, name, found);
+    } else if foreign_server(client, found).is_some() {
+        let evidence = format!("/etc/resolv.conf of {client} has the name server {silent}, which does not answer");
+        // Such a file is a fault on each network, so the cure of a trace would mend only a part.
+        return failure(evidence, RESOLVER_CURE);
     } else {
         failure(format!("the name server {silent} of {client} does not answer for {name}"), &cure)
     };

@@ -7,6 +7,7 @@ use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
 
 use super::{ContainerPair, FollowUp, Question, WalkStep};
 use crate::diagnosis::trace::{Stage, TracePlan, Waypoint};
+use crate::diagnosis::way;
 
 /// Number of probes that measure the loss.
 const SAMPLES: u32 = 20;
@@ -95,6 +96,7 @@ impl Probing {
                 let evidence = format!("{} has no free source port or address for {}", self.client.name, self.server);
                 return WalkStep::failure(StepKind::Probe, evidence, cure);
             }
+            None if let Some(step) = self.unrouted(result) => return step,
             None if !result.error.is_empty() => fails(&result.error),
             None if protocol == Some(Protocol::Udp) => {
                 WalkStep::untested(StepKind::Probe, "an empty datagram was not refused; UDP need not answer")
@@ -104,8 +106,26 @@ impl Probing {
         step.followed_by(self.trace(result))
     }
 
+    /// Returns the step for probes that the sender's own routing refuses. No trace sees such probes.
+    fn unrouted(&self, result: &ProbeResult) -> Option<WalkStep> {
+        let obstacle = way::obstacle(result.way.as_ref().filter(|way| way.taken.is_empty())?, "")?;
+        let evidence = format!("{} cannot send to {}: {}", self.client.name, self.server, obstacle.evidence);
+
+        let step = WalkStep::failure(StepKind::Probe, evidence, obstacle.cure);
+        Some(obstacle.command.into_iter().fold(step, |step, line| step.run(&self.client.node_name, line)))
+    }
+
     /// Returns the trace that repeats the probes which have failed.
     pub(super) fn trace(&self, result: &ProbeResult) -> FollowUp {
+        FollowUp::Trace(self.plan(result))
+    }
+
+    /// Returns the trace for datagrams to a server that should have answered.
+    pub(super) fn trace_with_answers(&self) -> FollowUp {
+        FollowUp::Trace(self.plan(&ProbeResult::default()).with_answers())
+    }
+
+    fn plan(&self, result: &ProbeResult) -> TracePlan {
         // A stall shows only in a whole connection. The other faults show in single packets.
         let connects = result.stalls && !is_lossy(result);
         let samples = if connects {
@@ -117,7 +137,7 @@ impl Probing {
         };
 
         let probe = ProbeQuestion { connects, samples, ..self.probe.clone() };
-        FollowUp::Trace(TracePlan::of_connection(&self.client, probe, self.stages.clone()))
+        TracePlan::of_connection(&self.client, probe, self.stages.clone()).refused(result.error == "connection refused")
     }
 }
 

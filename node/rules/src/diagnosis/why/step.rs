@@ -11,7 +11,9 @@ use crate::diagnosis::trace::{Located, TracePlan};
 pub struct WalkStep {
     /// The step as the API returns it.
     pub(super) message: v1::WhyStep,
-    follow_up: Option<Box<FollowUp>>,
+    pub(super) follow_up: Option<Box<FollowUp>>,
+    /// Name of a node whose daemon gets no connection.
+    pub(super) silent_node: Option<Box<str>>,
 }
 
 /// A question that costs too much for a connection that works.
@@ -36,14 +38,14 @@ pub struct Missing {
 
 impl From<v1::WhyStep> for WalkStep {
     fn from(message: v1::WhyStep) -> Self {
-        Self { message, follow_up: None }
+        Self { message, follow_up: None, silent_node: None }
     }
 }
 
 impl WalkStep {
     fn new(kind: StepKind, level: Level, evidence: String, cure: String) -> Self {
         let message = v1::WhyStep { kind: kind.into(), level: level.into(), evidence, cure, commands: Vec::new() };
-        Self { message, follow_up: None }
+        message.into()
     }
 
     pub(super) fn ok(kind: StepKind, evidence: impl Into<String>) -> Self {
@@ -104,6 +106,7 @@ impl WalkStep {
                 self.message.evidence += &format!("; {}", places.join("; "));
                 self.message.cure = cures.join("; ");
                 self.message.commands = losses.into_iter().filter_map(|loss| loss.command).collect();
+                self.message.commands.dedup();
             }
             Located::Passed if is_silent_datagram && sees_server => {
                 *self =

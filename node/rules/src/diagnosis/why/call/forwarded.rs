@@ -8,6 +8,7 @@ use pontoon_model::port::Port;
 use pontoon_proto::v1::{EndFacts, EndQuestion, StepKind};
 
 use crate::containers::engine_ports::EnginePorts;
+use crate::diagnosis::trace::{Stage, Waypoint};
 use crate::diagnosis::why::ends::EndpointPair;
 use crate::diagnosis::why::{ClusterFacts, ContainerPair, EndAnswer, PairFacts, Question, WalkStep, packets};
 
@@ -85,6 +86,12 @@ impl ClusterFacts<'_> {
 }
 
 impl Forwarded {
+    /// Returns the stage of the container. `None`: Docker's proxy may take the probes, and opens its own connections.
+    pub(super) fn stage(&self, client: &Waypoint) -> Option<Stage> {
+        let server = self.pair.server().waypoint();
+        (client.node != server.node && self.family == Family::V4).then(|| Stage::plain([server]))
+    }
+
     /// Returns the container with its questions. Only the server's question has a port, and none has probes.
     pub(super) fn questions(&self) -> (&ContainerPair, [EndQuestion; 2]) {
         let [_, server] = self.pair.questions(&self.inner);
@@ -94,7 +101,9 @@ impl Forwarded {
     /// Returns the steps of the port and of the listener. `works`: a probe has got an answer.
     pub(super) fn steps(&self, answers: Option<&[EndAnswer; 2]>, works: bool) -> [WalkStep; 2] {
         let facts = answers.and_then(|answers| PairFacts::of(answers).server);
-        [self.binding.clone(), self.listener(facts, works)].map(|step| step.tolerated(works))
+        // Docker's proxy accepts a connection before it calls the container, so its answer excuses no listener.
+        let is_proven = works && !self.pair.server().endpoint.is_of_docker();
+        [self.binding.clone().tolerated(works), self.listener(facts, works).tolerated(is_proven)]
     }
 
     /// Returns whether the port leads to a socket at an address. Docker's proxy also leads IPv6 clients to IPv4.

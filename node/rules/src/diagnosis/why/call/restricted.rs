@@ -11,8 +11,12 @@ use crate::features::egress::rights::mode_of;
 const HOST: &str = "host";
 
 impl ClusterFacts<'_> {
+    pub(super) fn egress_mode(&self, client: &End) -> PolicyMode {
+        mode_of(self.state, &self.interfaces(&client.endpoint))
+    }
+
     fn is_restricted(&self, client: &End) -> bool {
-        mode_of(self.state, &self.interfaces(&client.endpoint)) != PolicyMode::Off
+        self.egress_mode(client) != PolicyMode::Off
     }
 
     /// Returns the address of the client's host, if a restricted client calls `host`.
@@ -50,6 +54,12 @@ impl End {
     #[doc(hidden)]
     pub fn unjudged(&self, silence: NoAnswer) -> WalkStep {
         hosts::silent(&self.node, silence, "cannot test the egress rules: ")
+    }
+
+    /// Returns the step for a host that has not answered [`Self::resolving`].
+    #[doc(hidden)]
+    pub fn unasked(&self, silence: NoAnswer) -> WalkStep {
+        hosts::silent(&self.node, silence, "cannot test the connection: ")
     }
 }
 
