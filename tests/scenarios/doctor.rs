@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use nix::sys::signal::{Signal, kill};
 use pontoon_tests::lab::{Cluster, EngineKind, LAN_INTERFACE, Options, ROUTER, run_with};
-use pontoon_tests::{time_limit, wait_for};
+use pontoon_tests::{elapse, time_limit, wait_for};
 use pontoon_timing::bench_bound;
 use serde_json::Value;
 
@@ -406,5 +406,49 @@ fn a_node_that_does_not_answer_is_named() -> Result<()> {
         finds(cluster, 0, "peers", "failure", "h2", &["h2", "192.168.140.201:7300"])?;
         cluster.heal(1)?;
         is_well(cluster, 0).map(drop)
+    })
+}
+
+/// The leader lists a paused daemon as down after some seconds. Its host still accepts connections.
+#[test]
+fn a_daemon_that_misses_deadlines_gets_no_advice_to_remove_its_node() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        cluster.daemon(1).pause()?;
+
+        wait_for("the node to be down", SOON * 2, || {
+            let status = cluster.status(0)?;
+            let found = cluster.cli(0).command("doctor")?.output()?;
+            let answers = format!("{status} {}", String::from_utf8_lossy(&found.stdout));
+            if answers.contains("node rm") {
+                return Ok(Err(anyhow::anyhow!("{answers}")));
+            }
+
+            ensure!(status["problems"].to_string().contains("pontoond hangs"), "{status}");
+            Ok(Ok(()))
+        })?
+    })
+}
+
+/// The daemon of h2 runs for a seventh of the time, and so misses most deadlines of a second.
+#[test]
+fn a_slow_host_causes_no_failure_before_release() -> Result<()> {
+    run_with(Options { hosts: 2, ..Options::default() }, |cluster| {
+        cluster.form()?;
+        is_well(cluster, 0)?;
+
+        for _ in 0..10 {
+            let mut doctor = cluster.cli(0).command("doctor")?.stdout(process::Stdio::piped()).spawn()?;
+            while doctor.try_wait()?.is_none() {
+                cluster.daemon(1).pause()?;
+                elapse(Duration::from_millis(1200));
+                cluster.daemon(1).resume()?;
+                elapse(Duration::from_millis(200));
+            }
+
+            let output = doctor.wait_with_output()?;
+            ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stdout));
+        }
+        Ok(())
     })
 }

@@ -1,12 +1,17 @@
-//! A dropping rule at a random place. A real client in the container judges the verdict of `why`, which gets one try.
+//! A dropping rule at a random place, and the faults of a catalogue in a random order. A real client in the container
+//! judges the verdict of `why`, which gets one try for a rule.
 //!
-//! `PONTOON_SEED` sets the first seed.
+//! `PONTOON_SEED` sets the first seed. `PONTOON_FAULT` selects the faults of the catalogue by parts of their names,
+//! between commas.
+
+mod catalogue;
+mod planted;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, EnginesStart, IMAGE, LAN_INTERFACE, Netns, Options, run_with};
 use pontoon_tests::wait_for;
 use rand::rngs::StdRng;
-use rand::seq::IndexedRandom;
+use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{RngExt, SeedableRng};
 
 use super::{PATIENCE, ask, sh, type_cure};
@@ -149,8 +154,25 @@ fn try_seed(cluster: &mut Cluster, admins: &[Admin], seed: u64) -> Result<bool> 
     Ok(is_cut)
 }
 
+fn first_seed() -> Result<u64> {
+    Ok(std::env::var("PONTOON_SEED").map_or(Ok(1), |seed| seed.parse())?)
+}
+
+/// Plants the first faults of the shuffled catalogue.
+fn try_catalogue(count: usize) -> Result<()> {
+    let seed = first_seed()?;
+    let rng = &mut StdRng::seed_from_u64(seed);
+    let selection = std::env::var("PONTOON_FAULT").unwrap_or_default();
+
+    let mut faults = catalogue::all();
+    faults.retain(|fault| selection.split(',').any(|part| fault.name.contains(part)));
+    faults.shuffle(rng);
+    let with_hosts = faults.into_iter().take(count).map(|fault| (fault, rng.random_range(0..2)));
+    planted::judge_all(with_hosts.collect()).with_context(|| format!("PONTOON_SEED={seed}"))
+}
+
 fn try_seeds(count: u64, firewalls: &[Firewall]) -> Result<()> {
-    let first = std::env::var("PONTOON_SEED").map_or(Ok(1), |seed| seed.parse())?;
+    let first = first_seed()?;
     let options = Options { hosts: 2, engines: TWO.into(), engines_start: EnginesStart::ByHand, ..Options::default() };
 
     run_with(options, |cluster| {
@@ -181,4 +203,14 @@ fn four_random_rules_are_found() -> Result<()> {
 #[test]
 fn fifty_random_rules_are_found_also_in_ufw_and_firewalld_before_release() -> Result<()> {
     try_seeds(50, &[Firewall::Ufw, Firewall::Firewalld])
+}
+
+#[test]
+fn four_ordinary_faults_get_their_cause_and_a_cure_that_works() -> Result<()> {
+    try_catalogue(4)
+}
+
+#[test]
+fn each_ordinary_fault_gets_its_cause_and_a_cure_that_works_before_release() -> Result<()> {
+    try_catalogue(usize::MAX)
 }
