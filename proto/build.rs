@@ -77,6 +77,10 @@ fn main() -> Result<(), Box<dyn Error>> {
         .btree_map(".")
         .type_attribute(".", "#[derive(serde::Serialize)]")
         .type_attribute(".", "#[serde(rename_all = \"snake_case\")]");
+    // prost omits these traits around a repeated message, and the releases have promised them.
+    for message in ["Way", "Sighting", "ProbeResult"] {
+        config = config.type_attribute(format!("pontoon.v1.{message}"), "#[derive(Eq, Hash)]");
+    }
     for (field, name) in ENUM_FIELDS {
         let attribute = format!("#[serde(serialize_with = \"crate::json::enumeration::<_, crate::v1::{name}>\")]");
         config = config.field_attribute(field, attribute);

@@ -364,10 +364,14 @@ impl EgressLog {
         let node_name = state.nodes.get(&me).map(|node| node.name.clone()).unwrap_or_default();
         let mut answer = v1::ListEgressDropsResponse::default();
         for log in self.clients.values().filter(|log| log.client.identities.contains_key(&network.0)) {
+            let first = answer.drops.len();
             log.list(&log.client.party(network, node_name.clone()), &log.client.rights(state), now, &mut answer);
 
             let label = log.client.identities.get(&network.0).and_then(|own| own.rules_label(RuleKind::Egress));
-            answer.labels.extend(label.map(|label| (log.client.name.clone(), label.to_owned())));
+            // A cut of the list keeps the latest refusal of each container.
+            if let Some(latest) = answer.drops[first..].iter_mut().min_by_key(|drop| drop.age_ms) {
+                latest.label = label.map(str::to_owned);
+            }
         }
 
         if self.overflows.is_recent(now) {
@@ -396,9 +400,7 @@ pub fn merge(answers: impl IntoIterator<Item = v1::ListEgressDropsResponse>) -> 
     let mut drops = Vec::new();
     let mut resolved = BTreeSet::new();
     let mut problems = BTreeSet::new();
-    let mut labels = BTreeMap::new();
     for answer in answers {
-        labels.extend(answer.labels);
         drops.extend(answer.drops);
         resolved.extend(answer.resolved);
         problems.extend(answer.problems);
@@ -421,7 +423,7 @@ pub fn merge(answers: impl IntoIterator<Item = v1::ListEgressDropsResponse>) -> 
     }
 
     let resolved = drops.iter().filter_map(|drop| resolved.take(&drop.out)).collect();
-    v1::ListEgressDropsResponse { drops, resolved, labels, problems: problems.into_iter().collect() }
+    v1::ListEgressDropsResponse { drops, resolved, problems: problems.into_iter().collect() }
 }
 
 /// The rules that refusals still lack.
@@ -483,12 +485,15 @@ pub fn add_labels(network: NetworkId, refusals: &v1::ListEgressDropsResponse, an
         .rules
     };
 
+    let labels = refusals.drops.iter().filter_map(|drop| Some((&drop.from.as_ref()?.name, drop.label.as_ref()?)));
+    let labels = BTreeMap::from_iter(labels);
+
     let mut groups = BTreeMap::<_, LabelGroup<'_, _>>::new();
     let mut others = Vec::new();
     for drop in refusals.drops.iter().filter(|drop| !drop.allowed) {
         let Some(from) = &drop.from else { continue };
 
-        if let Some(label) = refusals.labels.get(&from.name) {
+        if let Some(&label) = labels.get(&from.name) {
             let group = groups.entry((&from.selector, label)).or_default();
             group.names.insert(&from.name);
             group.drops.push(drop.clone());
