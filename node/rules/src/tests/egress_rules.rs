@@ -229,6 +229,7 @@ fn a_target_that_cannot_be_meant_is_named_in_a_label_and_in_a_command() {
         ("127.0.0.1", "the target host"),
         ("[::1]", "the target host"),
         ("localhost.", "the target host"),
+        ("host.docker.internal", "the target host"),
         ("10.9.0.5", "connect the client"),
         ("0.0.0.0/1", ""),
         ("10.0.0.0/8", ""),

@@ -17,6 +17,9 @@ use crate::containers::labels::allow_out::{self, OutRule};
 use crate::containers::labels::keys::ALLOW_OUT_LABEL;
 use crate::containers::workloads::{describe, labelled, on_all_networks};
 
+/// Usual names of a container's host, as with `--add-host NAME:host-gateway`.
+const HOST_NAMES: [&str; 2] = ["host.docker.internal", "host.containers.internal"];
+
 /// Returns a warning for each such rule of the wanted networks, as far as the state shows the mistake.
 pub fn notices(state: &State, is_wanted: impl Fn(&Network) -> bool) -> BTreeSet<Notice> {
     let is_wanted = |network| state.networks.get(&network).is_some_and(&is_wanted);
@@ -69,6 +72,9 @@ fn mistake(state: &State, target: &Target, has_internet: impl Fn() -> bool) -> O
 
     match target {
         Target::Name(name) if name == "localhost" => own_loopback(),
+        Target::Name(name) if HOST_NAMES.contains(&name.as_str()) => {
+            notice("opens nothing, because no name opens the container's host", "allow the target host")
+        }
         Target::Prefix(prefix) if prefix.addr().is_loopback() => own_loopback(),
         Target::Prefix(prefix) if prefix.prefix_len() == 0 && !has_internet() => {
             let halves = Vec::from_iter(prefix.subnets(1).ok()?.map(|half| Target::Prefix(half).to_string()));
