@@ -269,8 +269,9 @@ fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
 
 #[test]
 fn an_answered_probe_excuses_no_fault_of_a_name_or_of_a_container() {
-    let cases: [(Fault, _, _); 9] = [
+    let cases: [(Fault, _, _); 10] = [
         (|c| c.to = "nobody", StepKind::Name, "is called \"nobody\""),
+        (|c| c.to = "10.0.1.222:80", StepKind::Name, "is in the subnet of network net1"),
         (|c| c.to = "localhost:80", StepKind::Name, "never leaves the client's own container"),
         (|c| c.to = "db@node3", StepKind::Name, "db runs on node2, and not on node3"),
         (|c| c.to = "cache", StepKind::Network, "cache is on network net2, and web on node1 is not"),

@@ -17,6 +17,7 @@ pub(super) fn all() -> Vec<Fault> {
         of_daemons(),
         of_nat(),
         of_clients(),
+        of_addresses(),
     ]
     .concat()
 }
@@ -409,5 +410,28 @@ fn of_clients() -> Vec<Fault> {
              h1# docker run -d --name CLI --net NET IMAGE",
         )
         .by_hand("not internal", "h1# docker network connect app CLI"),
+    ]
+}
+
+fn of_addresses() -> Vec<Fault> {
+    vec![
+        fault(
+            "a firewall before the gateway of one interface",
+            "CLI 10.9.8.1:8090",
+            "chain inet planted c",
+            "h1# pontoon network create NET --one-interface --subnet 10.9.8.0/24 --wait
+             h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8090 -h /etc
+             h1# docker run -d --name CLI --net NET IMAGE
+             h1# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 8090 drop; }; }'",
+        )
+        .undo("h1# nft delete table inet planted"),
+        fault(
+            "an outdated rule before that of -p",
+            "outside h1:8089",
+            "has set that destination",
+            "h1# docker run -d --name SRV --net app -p 8089:80 SERVER
+             h1# iptables -t nat -I DOCKER ! -i docker_gwbridge -p tcp --dport 8089 -j DNAT --to-destination 172.18.0.77:80",
+        )
+        .by_hand("remove or correct that NAT rule", "h1# iptables -t nat -D DOCKER 1"),
     ]
 }

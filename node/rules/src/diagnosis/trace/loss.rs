@@ -128,7 +128,7 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
     if waypoint.container.is_none()
         && let Some(bridge) = protected_bridge(drop)
     {
-        return Some(isolation(evidence, &drop.destination, bridge, &trace_of(traces, waypoint)?.translator));
+        return Some(isolation(evidence, drop, bridge, &trace_of(traces, waypoint)?.translator));
     }
 
     if drop.own && rule.contains("@opened4") {
@@ -175,11 +175,15 @@ fn protected_bridge(RuleDrop { chain, rule, interface, .. }: &RuleDrop) -> Optio
 }
 
 /// Returns the loss at Docker's protection of a bridge. `translator`: the chain that has set the destination, if any.
-fn isolation(evidence: String, destination: &str, interface: &str, translator: &str) -> Loss {
+fn isolation(evidence: String, drop: &RuleDrop, interface: &str, translator: &str) -> Loss {
+    let RuleDrop { destination, chain, rule, .. } = drop;
+    let is_unpublished = !chain.contains("raw") && rule.contains("iifname != ");
+    let is_between_neighbours = interface == DOCKER_GATEWAY && !is_unpublished;
+
     let evidence = format!("{evidence}, on their way to {destination} through {interface}{}", translated(translator));
     let cure = match translator {
         "" => hidden_by(interface),
-        _ if interface == DOCKER_GATEWAY && translator.contains(" nat DOCKER (") => {
+        _ if is_between_neighbours && translator.contains(" nat DOCKER (") => {
             "without its userland proxy, Docker keeps the containers of this bridge from each other's -p: call the \
              server by its name on a common network"
                 .to_owned()
@@ -438,7 +442,10 @@ impl Gap<'_> {
             None if is_last && lacks_nat => {
                 "the host has lost its rule for NAT, which a restart of Docker restores".to_owned()
             }
-            None if is_last => "the server is down, or a firewall outside this host drops the packets".to_owned(),
+            None if is_last => format!(
+                "the server is down, or a firewall outside this host drops the packets; or the answers to {source} take \
+                 another way back, which a strict rp_filter closes"
+            ),
             None => {
                 "look for a firewall or a lossy link between both, such as the provider's, and for tc or XDP".to_owned()
             }

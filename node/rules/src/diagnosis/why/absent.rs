@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use pontoon_model::id::NetworkId;
-use pontoon_model::object::{Endpoint, Network};
+use pontoon_model::object::{Endpoint, Network, Subnet};
 use pontoon_model::owner::Owner;
 use pontoon_model::service::VirtualService;
 use pontoon_model::time::Timestamp;
@@ -67,6 +67,14 @@ impl ClusterFacts<'_> {
             let cure = format!("a guess: use the name {name}");
             let corrected = question_with(called.renamed(&name));
             return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
+        }
+
+        let has_address = |subnet: &Subnet| called.address.is_some_and(|address| subnet.cidr.contains(&address));
+        if let Some(network) = named_networks(self.state).find(|network| network.subnets.iter().any(has_address)) {
+            let evidence = format!("{evidence}; the address is in the subnet of network {}", network.name);
+            let cure = "use an address of pontoon ps; if the server is outside the cluster, that subnet hides it from the \
+                        network's containers, so create the network with another subnet";
+            return WalkStep::failure(StepKind::Name, evidence, cure);
         }
 
         let cure = if self.state.node_named(&called.name).is_some() {

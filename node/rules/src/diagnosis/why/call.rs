@@ -11,7 +11,7 @@ mod restricted;
 use std::net::IpAddr;
 
 use pontoon_model::id::NodeId;
-use pontoon_model::object::{Node, NodeState};
+use pontoon_model::object::{Endpoint, Node, NodeState};
 use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
 
 use self::forwarded::Forwarded;
@@ -22,6 +22,7 @@ use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, Wal
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Waypoint};
 use crate::features::dns::gets_names;
+use crate::features::one_interface;
 
 /// The word for a client outside the cluster. A container with this name takes precedence.
 const OUTSIDE: &str = "outside";
@@ -90,7 +91,9 @@ impl ClusterFacts<'_> {
         let to = &question.to;
         let mut subnets = self.state.networks.values().flat_map(|network| &network.subnets);
         let is_inside = to.address.is_some_and(|to| subnets.any(|subnet| subnet.cidr.contains(&to)));
-        if is_inside || to.node.is_some() {
+        let mut interfaces = clients.iter().flatten();
+        let calls_host = to.address.is_some_and(|to| interfaces.any(|own| self.has_host_at(own, to)));
+        if is_inside && !calls_host || to.node.is_some() {
             return None;
         }
 
@@ -108,6 +111,14 @@ impl ClusterFacts<'_> {
             gets_names: gets_names(self.state, endpoint),
         };
         Some(CallSource::Container(Box::new(client)))
+    }
+
+    /// Returns whether an address is the gateway at which an endpoint's own host answers.
+    fn has_host_at(&self, endpoint: &Endpoint, address: IpAddr) -> bool {
+        let network = self.state.networks.get(&endpoint.network);
+        let with_host = network.filter(|network| !network.internal && one_interface::is_wanted(network));
+
+        with_host.is_some_and(|network| network.subnets.iter().any(|subnet| subnet.gateway == address))
     }
 
     /// Returns the node that a question calls by its name.
