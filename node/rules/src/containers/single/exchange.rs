@@ -89,6 +89,9 @@ fn has_lost_to(name: &str, own: &OwnContainer, me: NodeId, holder: &Rival) -> bo
 }
 
 fn give_way(own: &mut OwnContainer, holder: &Rival, served: Served) {
+    let is_unknown = matches!(served, Served::Unknown | Served::Never);
+    own.may_have_overlapped = is_unknown && (own.may_have_overlapped || own.role.phase == Phase::Serving);
+
     own.make_stale();
     own.role.generation = own.role.generation.max(holder.role.generation);
     own.holder = Some(holder.node.0);

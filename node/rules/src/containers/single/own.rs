@@ -41,6 +41,10 @@ pub(super) struct OwnContainer {
     /// `None`: the volumes are unknown, and count as those of the container's predecessor.
     #[serde(default)]
     pub(super) volumes: Option<Volumes>,
+    /// True if the container has lost its role to a message that did not yet tell whether the rival serves. A cut can
+    /// deliver such a message long after the rival has begun.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) may_have_overlapped: bool,
 }
 
 impl OwnContainer {
@@ -55,6 +59,7 @@ impl OwnContainer {
             names: BTreeMap::new(),
             history: History::new(),
             volumes: None,
+            may_have_overlapped: false,
         }
     }
 

@@ -141,7 +141,7 @@ pub fn sort_by_reason(state: &State, endpoints: &mut [&Endpoint], dead: &BTreeSe
     });
 }
 
-/// Returns the containers that have just lost their role to a rival that was serving too, each with a sentence.
+/// Returns the containers that have just learned that a rival has served beside them, each with a sentence.
 pub(crate) fn overlaps(
     state: &State,
     me: NodeId,
@@ -150,14 +150,17 @@ pub(crate) fn overlaps(
     now: Timestamp,
 ) -> Vec<(String, String)> {
     let overlap = |(name, own): (&String, &OwnContainer)| {
-        let earlier = before.containers.get(name).filter(|earlier| earlier.role.phase == Phase::Serving)?;
-        let Served::Since(own_begin) = earlier.history.served else { return None };
+        let learns_late = |earlier: &OwnContainer| earlier.may_have_overlapped && !own.may_have_overlapped;
+        let earlier = before.containers.get(name).filter(|own| own.role.phase == Phase::Serving || learns_late(own))?;
         let successor = own.history.successor.as_ref().filter(|_| own.history.is_stale)?;
 
-        let times = match successor.served {
-            Served::Since(begin) => format!("from {} to {now}", Timestamp(begin.max(own_begin))),
-            Served::Until(end) if end > own_begin => format!("until {}", Timestamp(end)),
-            Served::Until(_) | Served::Unknown | Served::Never => return None,
+        let times = match (earlier.history.served, successor.served) {
+            (Served::Since(own), Served::Since(begin)) => format!("from {} to {now}", Timestamp(begin.max(own))),
+            (Served::Since(own), Served::Until(end)) if end > own => format!("until {}", Timestamp(end)),
+            (Served::Until(end), Served::Since(begin)) if learns_late(earlier) && begin < end => {
+                format!("from {} to {}", Timestamp(begin), Timestamp(end))
+            }
+            _ => return None,
         };
         let own = format!("container {name} on {}", node_name(state, me));
         let rival = format!("{} on {}", successor.container, node_name(state, NodeId(successor.node)));

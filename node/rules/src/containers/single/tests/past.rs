@@ -390,6 +390,28 @@ fn two_copies_that_have_served_during_a_cut_leave_a_trace() {
 }
 
 #[test]
+fn the_trace_also_remains_if_a_message_from_before_the_rivals_begin_arrives_first() {
+    let mut hosts = Hosts::new(2);
+    hosts.start(1);
+    hosts.host(1).side = 1;
+    hosts.now += Duration::from_secs(5);
+    hosts.start(2);
+
+    let mut early = hosts.hosts[&2].roles.list_for(&hosts.view(2), NodeId(2), NodeId(1));
+    early.missed.iter_mut().for_each(|(_, served)| *served = crate::containers::single::history::Served::Never);
+    hosts.host(1).roles.hear(NodeId(1), NodeId(2), &early);
+    hosts.now += Duration::from_secs(4);
+    hosts.round(1);
+
+    let counts = [(); 2].map(|()| {
+        let before = hosts.hosts[&1].roles.clone();
+        hosts.tell(2, 1);
+        overlaps(&hosts.view(1), NodeId(1), &before, &hosts.hosts[&1].roles, Timestamp(20_000)).len()
+    });
+    assert_eq!(counts, [1, 0]);
+}
+
+#[test]
 fn a_value_that_the_cluster_cannot_store_keeps_its_meaning() {
     for (value, counts) in
         [("x".repeat(600), true), ("tr\u{7}ue".into(), true), ("true\n".into(), true), ("false\n".into(), false)]
