@@ -269,7 +269,16 @@ fn an_indirect_finding_is_a_failure_only_if_the_probe_fails_too() {
 
 #[test]
 fn an_answered_probe_excuses_no_fault_of_a_name_or_of_a_container() {
-    let cases: [(Fault, _, _); 10] = [
+    let cases: [(Fault, _, _); 11] = [
+        (
+            |c| {
+                let addresses = vec!["203.0.113.99".to_owned()];
+                c.client().resolution =
+                    Some(Resolution { addresses, answered: "db.corp.test".into(), ..Resolution::default() });
+            },
+            StepKind::Name,
+            "its search domain corp.test has the name too",
+        ),
         (|c| c.to = "nobody", StepKind::Name, "is called \"nobody\""),
         (|c| c.to = "10.0.1.222:80", StepKind::Name, "is in the subnet of network net1"),
         (|c| c.to = "localhost:80", StepKind::Name, "never leaves the client's own container"),

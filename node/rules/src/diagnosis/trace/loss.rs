@@ -366,8 +366,11 @@ impl Gap<'_> {
         }
 
         let misses_own_host = hook == Hook::Postrouting && !self.to.is_wrapped && self.to.waypoints == [host.clone()];
-        if misses_own_host
-            && waypoint.container.is_some()
+        let is_own_container = |next: &Waypoint| next.container.is_some() && next.node == host.node;
+        let misses_client =
+            hook == Hook::Postrouting && self.from.is_reply && self.to.waypoints.iter().any(is_own_container);
+        let needs_gateway = if waypoint.container.is_some() { misses_own_host } else { misses_client };
+        if needs_gateway
             && let Some(obstacle) = trace_of(traces, &host)?.docker_gateway.as_ref().and_then(way::dead_gateway)
         {
             return Some((host, obstacle));
@@ -436,7 +439,11 @@ impl Gap<'_> {
                     .to_owned()
             }
             _ if !translator.is_empty() => format!("that NAT rule is outdated, its target is silent, or {route}"),
-            Some(_) => "check the container's neighbours and queues, with ip neigh and tc qdisc".to_owned(),
+            Some(_) => {
+                "check the container's neighbours and queues, with ip neigh and tc qdisc; or its port has left its \
+                        bridge, which a restart of the container repairs"
+                    .to_owned()
+            }
             None if stays_on_host => format!("{route}, or a filter of tc drops them"),
             None if is_bridge(interface) => hidden_by(interface),
             None if is_last && lacks_nat => {

@@ -58,6 +58,8 @@ pub struct Call {
     published: Option<Published>,
     /// Port of `docker run -p` behind the address, if no service has the port.
     forwarded: Option<Forwarded>,
+    /// Step for a refused port whose number `-p` has for the other protocol.
+    other_protocol: Option<WalkStep>,
     /// True if a node has the address.
     is_to_host: bool,
     /// Step that replaces a success, because the probes have not come from outside.
@@ -236,7 +238,10 @@ impl ClusterFacts<'_> {
         let probe = probes::to(address, question.port, reaches_container);
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
         let without_route = self.without_route(caller, address);
-        Ok(Call { known, probing, published, forwarded, is_to_host: owner.is_some(), doubt, without_route })
+        let unserved = host_port.filter(|_| published.is_none() && forwarded.is_none());
+        let other_protocol = unserved.and_then(|(node, port)| self.for_other_protocol(question, node, address, port));
+        let is_to_host = owner.is_some();
+        Ok(Call { known, probing, published, forwarded, other_protocol, is_to_host, doubt, without_route })
     }
 
     /// Returns whether a client has only internal networks of the cluster.
@@ -347,6 +352,9 @@ impl Call {
     fn probe_step(&self, result: &ProbeResult) -> WalkStep {
         let has_no_route = result.way.as_ref().is_some_and(|way| way.routes.is_empty() && way.link.is_empty());
         if let Some(step) = self.without_route.as_ref().filter(|_| has_no_route) {
+            return step.clone();
+        }
+        if let Some(step) = self.other_protocol.as_ref().filter(|_| result.error == "connection refused") {
             return step.clone();
         }
 

@@ -57,17 +57,30 @@ pub(super) fn of_server(question: &Question, pair: &ContainerPair, facts: PairFa
                 format!("/etc/resolv.conf of {client} has the name server {foreign}, which does not know {server}");
             failure(evidence, RESOLVER_CURE)
         }
-        (None, Some(wrong)) => {
-            let to = question.to.renamed(&format!("{name}.{}", pair.network.name));
-            let evidence = format!("{client} resolves {name} to {wrong}, and not to {server}");
-            let cure = format!("another network or a search domain of the client has the name too: call {}", to.name);
-            failure(evidence, &cure).run("", Question { to, ..question.clone() }.command())
-        }
+        (None, Some(wrong)) => hidden(question, pair, found, wrong),
         (None, None) if !found.unread.is_empty() && found.server.is_empty() && found.silent.is_empty() => {
             WalkStep::untested(StepKind::Name, format!("could not look {name} up in {client}: {}", found.unread))
         }
         (None, None) => unresolved(client, name, found),
     }
+}
+
+/// Returns the step for a name that leads to another machine than the server.
+fn hidden(question: &Question, pair: &ContainerPair, found: &Resolution, wrong: &str) -> WalkStep {
+    let [client, server] = &pair.ends;
+    let name = &question.to.name;
+    let evidence = format!("{client} resolves {name} to {wrong}, and not to {server}");
+
+    if let Some(domain) = found.answered.strip_prefix(&format!("{name}.")) {
+        let evidence = format!("{evidence}: its search domain {domain} has the name too");
+        let cure =
+            format!("call the name with a final dot, as {name}., or start the client without that search domain");
+        return failure(evidence, &cure);
+    }
+
+    let to = question.to.renamed(&format!("{name}.{}", pair.network.name));
+    let cure = format!("another network of the client has the name too: call {}", to.name);
+    failure(evidence, &cure).run("", Question { to, ..question.clone() }.command())
 }
 
 /// Describes the address in an answer that leads to the tested server. `first`: the first right address.

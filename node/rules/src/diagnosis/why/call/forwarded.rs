@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use ipnet::IpNet;
 use pontoon_model::object::{Endpoint, Family, Node};
-use pontoon_model::port::Port;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::{EndFacts, EndQuestion, StepKind};
 
 use crate::containers::engine_ports::EnginePorts;
@@ -68,6 +68,24 @@ impl ClusterFacts<'_> {
         let internal_networks = self.state.networks.values().filter(|network| network.internal);
         let internal = internal_networks.flat_map(|network| &network.subnets).map(|subnet| subnet.cidr).collect();
         Some(Forwarded { binding, port, target, inner, pair, family: Family::of(address), internal })
+    }
+
+    /// Returns the failure for a closed port, if `-p` has its number for the other protocol.
+    pub(super) fn for_other_protocol(
+        &self,
+        question: &Question,
+        node: &Node,
+        address: IpAddr,
+        port: Port,
+    ) -> Option<WalkStep> {
+        let protocol = if port.protocol == Protocol::Tcp { Protocol::Udp } else { Protocol::Tcp };
+        let other = self.forwarded(question, node, address, Port { protocol, ..port })?;
+
+        let name = &other.pair.server().endpoint.name;
+        let evidence = format!("{port} is refused, and -p of container {name} has only {}", other.port);
+        let cure =
+            format!("create the container again with -p {}:{}/{}", port.number, other.target.number, port.protocol);
+        Some(WalkStep::failure(StepKind::Service, evidence, cure))
     }
 
     /// Returns the failure for a container of podman or CNI whose networks carry no port in the family of an address.
