@@ -436,11 +436,10 @@ fn of_addresses() -> Vec<Fault> {
         fault("-p for the other protocol", "outside h1:8088", "has only 8088/udp", "h1# docker run -d --name SRV --net app -p 8088:80/udp SERVER")
             .by_hand("-p 8088:80/tcp", "h1# docker rm -f SRV\nh1# docker run -d --name SRV --net app -p 8088:80/tcp SERVER"),
         fault(
-            "a gateway bridge without its address, behind one interface",
-            "CLI 198.51.100.10:80",
+            "a gateway bridge without its address",
+            "web 198.51.100.10:80",
             "docker_gwbridge has no IPv4 address",
-            "h1# pontoon network create NET --one-interface --wait
-             h1# docker run -d --restart always --name CLI --net NET IMAGE
+            "h1# docker exec web ping -c 1 172.18.0.1
              h1# ip address del 172.18.0.1/16 dev docker_gwbridge",
         ),
     ]
