@@ -13,7 +13,8 @@ describe() {
   help=$("$pontoon" "$@" --help)
   [[ $# -eq 0 ]] || help=${help%%Global options:*}
   printf '\n## pontoon%s\n\n```text\n%s\n```\n' "${*:+ $*}" "$help"
-  for subcommand in $(sed -n '/^Commands:/,/^$/s/^  \([a-z][a-z-]*\) .*/\1/p' <<<"$help"); do
+  # The commands can stand in several groups. An example has only one blank after its first word.
+  for subcommand in $(sed -n '/^Usage:/,$s/^  \([a-z][a-z-]*\)  .*/\1/p' <<<"$help"); do
     describe "$@" "$subcommand"
   done
 }
@@ -41,11 +42,5 @@ cp docs/book.toml "$source"
 mdbook build --dest-dir "$site" "$source"
 rm -rf "$source"
 
-# Fails if a page needs a missing file.
-cd "$site"
-missing=$(grep -roE '(href|src)="[^"#?:]+["#?]' --include='*.html' . | sort -u | while IFS=: read -r page link; do
-  link=${link#*\"}
-  [[ -e $(dirname "$page")/${link%?} ]] || printf '%s: %s\n' "$page" "$link"
-done)
-[[ -z $missing ]] || { printf 'docs: missing files:\n%s\n' "$missing" >&2; exit 1; }
+docs/links.sh "$site"
 printf 'docs: open %s/index.html\n' "$site"
