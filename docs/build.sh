@@ -23,7 +23,7 @@ describe() {
 rm -rf "$source" "$site"
 mkdir -p "$source"
 cp -r ./*.md docs "$source"
-sed '/(cli.md)/a\  - [All commands and options](commands.md)' docs/SUMMARY.md |
+sed '/(cli.md)/a\    - [All commands and options](commands.md)' docs/SUMMARY.md |
   sed 's|](\([^)]\)|](docs/\1|; s|docs/\.\./||' >"$source/SUMMARY.md"
 {
   printf '# All commands and options\n\nThe option `--help` prints the same texts.\n'

@@ -221,7 +221,7 @@ impl<'a> Site<'a> {
         side_by_side(0..self.layout.hosts(), on_host).into_iter().collect()
     }
 
-    /// Runs an `up` that may create the network. Without a given subnet, one host starts first, as docs/docker.md
+    /// Runs an `up` that may create the network. Without a given subnet, one host starts first, as docs/what-works.md
     /// advises: otherwise the faster host would choose the subnet.
     fn first_up(&self, services: &[Service]) -> Result<()> {
         if self.variant.subnet {

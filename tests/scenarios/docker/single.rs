@@ -1,4 +1,4 @@
-//! One database on two hosts, with and without the label `pontoon.single` (docs/outages.md). The first host has the only
+//! One database on two hosts, with and without the label `pontoon.single` (docs/single.md). The first host has the only
 //! vote.
 
 mod switches;

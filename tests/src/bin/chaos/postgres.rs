@@ -177,7 +177,7 @@ impl Postgres {
 
     /// Gives the project of a host a name that no host has had. The project must be down.
     pub(crate) fn rename(&self, cluster: &Cluster, host: usize) {
-        // With podman, the copies of two projects are no rivals (docs/outages.md).
+        // With podman, the copies of two projects are no rivals (docs/known-issues.md).
         if (0..self.hosts.len()).any(|host| podman::is_on(cluster, host)) {
             return;
         }
