@@ -80,7 +80,7 @@ mod network;
 mod options;
 mod plugin;
 mod ports;
-mod reconnection;
+pub(crate) mod reconnection;
 pub(crate) mod rejoin;
 mod revive;
 pub(crate) mod runs;

@@ -2,17 +2,23 @@
 //! a running container other addresses.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{io, mem};
 
 use pontoon_proto::{ShellCommand, UNANSWERED};
 use pontoon_rules::containers::seen::SeenContainer;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
+use pontoon_store::rt::fs;
 use serde::{Deserialize, Serialize};
 
 use super::engine::{Engine, EngineError};
 use super::listed::EndpointSettings;
 use crate::json_file::{JsonFile, Outlasts};
+
+/// Beginning of the name of a reconnection's file in the data folder, after a merge of networks.
+pub(super) const MOVE_FILE: &str = "move-";
+/// Beginning of that name in a rejoin.
+pub(super) const REJOIN_FILE: &str = "rejoin-";
 
 /// Failure that ends the move of a network.
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +140,19 @@ impl<'a> Reconnection<'a> {
 pub(super) fn interrupted_network(file: PathBuf) -> Option<String> {
     let detached: BTreeMap<String, Detached> = JsonFile::new(file, Outlasts::PowerCut).read_lenient()?;
     detached.into_values().find_map(|container| container.network)
+}
+
+/// Returns whether the container with this id waits for its new connection. Blocks.
+pub(crate) fn is_reconnecting(data_dir: &Path, container: &str) -> bool {
+    // The caller keeps such a container closed, so a doubt counts as yes.
+    let Ok(entries) = fs::read_dir(data_dir) else { return true };
+    let is_of_reconnection = |name: &String| [MOVE_FILE, REJOIN_FILE].iter().any(|start| name.starts_with(start));
+    let names = entries.flatten().filter_map(|entry| entry.file_name().into_string().ok());
+
+    names
+        .filter(is_of_reconnection)
+        .filter_map(|name| JsonFile::new(data_dir.join(name), Outlasts::PowerCut).read_lenient())
+        .any(|detached: BTreeMap<String, Detached>| detached.contains_key(container))
 }
 
 /// Returns the warning for a container whose connection has failed.

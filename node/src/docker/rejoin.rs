@@ -15,7 +15,7 @@ use pontoon_store::model::state::State;
 use pontoon_store::rt::timeout;
 
 use super::engine::Engine;
-use super::reconnection::{MoveError, OnFailure, Reconnection, loss};
+use super::reconnection::{MoveError, OnFailure, REJOIN_FILE, Reconnection, loss};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -140,7 +140,7 @@ impl NetworkMove<'_> {
 
     /// Takes containers off the network, and puts them on the cluster's network with their settings.
     async fn reconnect(&mut self, engine: &Engine, containers: &[SeenContainer]) -> Result<(), MoveError> {
-        let file = self.new.daemon.config.data_dir.join(format!("rejoin-{}.json", self.copy.network));
+        let file = self.new.daemon.config.data_dir.join(format!("{REJOIN_FILE}{}.json", self.copy.network));
         let mut reconnection = Reconnection::open(engine, self.name, file);
         reconnection.detach(containers).await?;
 

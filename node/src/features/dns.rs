@@ -393,6 +393,7 @@ impl ServedContainers {
         let names = self.names.clone();
         let mut applied = member.changes();
         let mut placements = member.local_endpoints.placements.subscribe();
+        let mut confined = names.egress.confined.subscribe();
         let mut check = spawn_check(Vec::new());
         let mut sweep_due = Some(Instant::now() + Program::HOLD);
         let mut only_retries = false;
@@ -428,6 +429,7 @@ impl ServedContainers {
                     self.seals.sweep();
                 }
                 _ = placements.changed() => {}
+                _ = confined.changed(), if self.seals.has_closed() => {}
                 () = sleep_until(Cadence::default().after(self.retry_delay())), if !self.missing.is_empty() => {
                     only_retries = true;
                 }

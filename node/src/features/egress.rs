@@ -100,6 +100,8 @@ pub(crate) struct Egress {
     wake: Notify,
     /// Docker's ports whose senders the engine must confirm, with the ids of their containers.
     unconfirmed: watch::Sender<BTreeMap<String, String>>,
+    /// Docker's sandboxes that are enforced or still closed, with the engine's ids of their latest enforced endpoints.
+    pub(crate) confined: watch::Sender<BTreeMap<String, BTreeSet<String>>>,
     progress: Mutex<Progress>,
     writer: Mutex<Option<Writer>>,
     known: Mutex<Known>,
@@ -211,6 +213,7 @@ impl Egress {
             inbox: Mutex::default(),
             wake: Notify::new(),
             unconfirmed: watch::Sender::default(),
+            confined: watch::Sender::default(),
             progress: Mutex::default(),
             writer: Mutex::default(),
             known: Mutex::default(),
@@ -228,8 +231,14 @@ impl Egress {
         *self.inbox.lock() = Inbox::default();
         self.facts.send_replace(None);
         self.unconfirmed.send_replace(BTreeMap::new());
+        self.publish_confined(&saved);
         self.is_active.store(folder.exists(), Ordering::Relaxed);
         *progress = Progress::after(saved, AnswerFile::read(folder), Predecessor::read(folder));
+    }
+
+    fn publish_confined(&self, saved: &Saved) {
+        let confined = saved.bindings.confined();
+        self.confined.send_if_modified(|known| std::mem::replace(known, confined) != *known);
     }
 
     /// Removes the filter and the files, after the host has left its cluster. Blocks.

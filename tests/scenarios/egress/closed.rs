@@ -34,7 +34,7 @@ pub(super) fn is_confined(far: &FarSide, netns: &Netns) -> Result<()> {
 }
 
 /// Checks that none of the forbidden datagrams arrives that a container sends during an action.
-fn has_no_gap(far: &FarSide, netns: &Netns, action: impl FnOnce() -> Result<()>) -> Result<()> {
+pub(super) fn has_no_gap(far: &FarSide, netns: &Netns, action: impl FnOnce() -> Result<()>) -> Result<()> {
     let (v4, v6) = netns.enter(|| Ok((UdpSocket::bind("0.0.0.0:0")?, UdpSocket::bind("[::]:0")?)))?;
     far.take_arrivals()?;
 

@@ -172,7 +172,7 @@ fn restart_engine(cluster: &mut Cluster, host: usize) -> Result<()> {
 }
 
 /// Starts a name server on [`STUB`], as the only server of a host.
-fn serve_on_loopback(cluster: &Cluster, host: usize) -> Result<Resolver> {
+pub(super) fn serve_on_loopback(cluster: &Cluster, host: usize) -> Result<Resolver> {
     let server = Resolver::start(&cluster.hosts()[host].netns, STUB)?;
     // The daemon and the engine have different root folders.
     cluster.engine(host).set_name_servers(&[STUB])?;
@@ -414,6 +414,10 @@ fn a_host_entry_of_the_engine_counts_as_an_answer_before_release() -> Result<()>
 
         let late = start(cluster.podman(1), "late", &options, rule)?;
         wait_for("podman's report", SOON, || tcp(&late, legacy, 80))?;
+
+        // docs/known-issues.md: with podman, only a rule with the address admits the very first call.
+        let job = format!("run --rm {options} --label pontoon.allow-out={legacy}:80 {IMAGE}");
+        cluster.podman(1).docker(&format!("{job} nc legacy.example.com 80 -e true"))?;
 
         let job = format!("run --rm {options} --label pontoon.allow-out={rule} {IMAGE}");
         cluster.engine(0).docker(&format!("{job} nc legacy.example.com 80 -e true")).map(drop)

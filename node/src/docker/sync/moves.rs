@@ -16,7 +16,7 @@ use tracing::info;
 
 use crate::docker::context::EngineSync;
 use crate::docker::engine::Engine;
-use crate::docker::reconnection::{MoveError, OnFailure, Reconnection, interrupted_network, loss};
+use crate::docker::reconnection::{MOVE_FILE, MoveError, OnFailure, Reconnection, interrupted_network, loss};
 use crate::kernel::sockets_in;
 use crate::member::warnings::Cause;
 
@@ -171,10 +171,10 @@ fn announce(sync: &EngineSync, network: &str, container: &str) {
 }
 
 fn file(sync: &EngineSync, network: NetworkId) -> PathBuf {
-    sync.daemon.config.data_dir.join(format!("move-{network}.json"))
+    sync.daemon.config.data_dir.join(format!("{MOVE_FILE}{network}.json"))
 }
 
 /// Returns the network of a [`file()`] with this name.
 fn network_of(file_name: &str) -> Option<NetworkId> {
-    file_name.strip_prefix("move-")?.strip_suffix(".json")?.parse().ok().map(NetworkId)
+    file_name.strip_prefix(MOVE_FILE)?.strip_suffix(".json")?.parse().ok().map(NetworkId)
 }

@@ -30,6 +30,9 @@ pub(super) struct Seals {
     pub(super) networks: BTreeSet<NetworkId>,
     /// Paths of the namespaces that need a seal, by their endpoints on these networks.
     wanted: BTreeMap<EndpointId, String>,
+    /// Paths of the namespaces that have lost these endpoints, and that the egress filter keeps closed, as during a
+    /// reconnection.
+    closed: BTreeSet<String>,
     /// True if `wanted` has all running containers. A starting container may have the seal of the previous daemon.
     is_complete: bool,
     /// Seals by the path of their namespace.
@@ -58,10 +61,17 @@ impl Seals {
                 }
             }
         }
-        drop((view, ended));
+
+        let is_up = |id: &String| {
+            view.endpoint_of_engine(member.node(), id).is_some_and(|own| own.is_up() && !ended.contains(&own.id))
+        };
+        let confined = names.egress.confined.borrow();
+        let closed = confined.iter().filter(|(_, enforced)| !enforced.iter().any(is_up));
+        self.closed = closed.map(|(netns, _)| netns.clone()).collect();
+        drop((confined, view, ended));
         names.own_servers.set_enforced(&self.wanted);
 
-        let wanted: BTreeSet<_> = self.wanted.values().collect();
+        let wanted: BTreeSet<_> = self.wanted.values().chain(&self.closed).collect();
         self.present
             .extract_if(.., |netns, _| !is_rejoining && !wanted.contains(netns))
             .for_each(|(_, seal)| seal.lift());
@@ -69,7 +79,7 @@ impl Seals {
 
     /// Seals the wanted namespaces that exist, and records the failures.
     pub(super) async fn add_missing(&mut self, member: &Member, names: &Dns) {
-        let mut missing: BTreeSet<String> = self.wanted.values().cloned().collect();
+        let mut missing: BTreeSet<String> = self.wanted.values().chain(&self.closed).cloned().collect();
         missing.retain(|netns| !self.present.contains_key(netns));
         let attempts: Vec<_> = missing.iter().map(|netns| in_namespace(netns.clone(), Seal::begin)).collect();
         let attempts = join_all(attempts).await;
@@ -131,6 +141,11 @@ impl Seals {
         self.present.contains_key(netns)
     }
 
+    /// Returns whether a seal waits for the egress filter to open its container.
+    pub(super) fn has_closed(&self) -> bool {
+        !self.closed.is_empty()
+    }
+
     /// Returns whether [`Self::sweep`] is possible, and has not happened.
     pub(super) fn needs_sweep(&self) -> bool {
         self.is_complete && !self.has_swept
@@ -139,7 +154,7 @@ impl Seals {
     /// Lifts the unwanted seals of earlier daemons. Call this after [`Self::follow`] with an up-to-date view.
     pub(super) fn sweep(&mut self) {
         if self.needs_sweep() {
-            Seal::lift_others(self.wanted.values().map(Path::new));
+            Seal::lift_others(self.wanted.values().chain(&self.closed).map(Path::new));
             self.has_swept = true;
         }
     }

@@ -25,6 +25,7 @@ use tracing::{debug, warn};
 use super::files::{AnswerFile, Answers, Predecessor, Saved};
 use super::known::{DerivedRights, Disconnected, Known, KnownContainer, Problem};
 use super::{Egress, Writer, drops, files, unloadable};
+use crate::docker::reconnection::is_reconnecting;
 use crate::error::{DaemonError, ErrorKind};
 use crate::kernel::gateway_ports::HostAddresses;
 use crate::kernel::{OutboundFilter, gateway_ports};
@@ -147,7 +148,7 @@ impl Egress {
             self.forget_ended(member);
         }
         if is_changed || matches!(extent, Extent::Ports | Extent::Everything) {
-            let plan = self.plan_ports(progress)?;
+            let plan = self.plan_ports(progress, member)?;
             // A full disk refuses new containers, but must not keep a removed rule in the kernel.
             let saved = self.save(progress);
             self.write(progress, member, plan)?;
@@ -206,7 +207,7 @@ impl Egress {
         Ok((Inputs { host, editions, rights, clients, surroundings }, view.applied_index))
     }
 
-    fn plan_ports(&self, progress: &mut Progress) -> Result<PortPlan, DaemonError> {
+    fn plan_ports(&self, progress: &mut Progress, member: &Member) -> Result<PortPlan, DaemonError> {
         let Progress { inputs, saved, seen, .. } = progress;
         seen.docker.append(&mut self.inbox.lock().announced);
         // In this order, a port is either still in the inbox, or already in the kernel.
@@ -216,7 +217,10 @@ impl Egress {
 
         let mut inbox = self.inbox.lock();
         saved.editions = inputs.editions.clone();
-        saved.bindings.follow(&inputs.host, &expected, &self.observed().seen, wall_clock());
+        // A reconnection writes its file before the disconnect, so the file is never older than the scan.
+        let is_moving = |container: &str| is_reconnecting(&member.config.data_dir, container);
+        saved.bindings.follow_with_moves(&inputs.host, &expected, &self.observed().seen, wall_clock(), is_moving);
+        self.publish_confined(saved);
         saved.bindings.confirm(mem::take(&mut inbox.confirmed));
         Ok(saved.bindings.plan(&inputs.host, &expected))
     }

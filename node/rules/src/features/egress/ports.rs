@@ -141,14 +141,16 @@ struct DockerBinding {
 impl DockerBinding {
     /// Returns whether the view has lost the enforced endpoints, and the engine does not report a container that runs
     /// without them. Docker removes the gateway port last, and a container with `network_mode` can still send.
-    fn must_stay_closed(&self, host: &HostContainers, engine: &SeenEngine) -> bool {
+    fn must_stay_closed(&self, host: &HostContainers, engine: &SeenEngine, is_moving: impl Fn(&str) -> bool) -> bool {
         let enforced = &self.enforced_ids;
         if !host.has_lost(enforced) {
             return false;
         }
 
         let listed = engine.containers.iter().find(|listed| self.container_id.as_ref() == Some(&listed.id));
-        listed.is_none_or(|listed| listed.idle || listed.attachments.iter().any(|on| enforced.contains(&on.endpoint)))
+        listed.is_none_or(|listed| {
+            listed.idle || listed.attachments.iter().any(|on| enforced.contains(&on.endpoint)) || is_moving(&listed.id)
+        })
     }
 
     /// Adds the new ports of a sandbox. A known port keeps its container and its sender, whatever the container does.
@@ -174,17 +176,38 @@ impl Bindings {
         present.map(|(netns, _)| netns).chain(self.docker.keys()).cloned().collect()
     }
 
+    /// Returns the sandboxes of Docker that are enforced or still closed, with the engine's ids of their latest enforced
+    /// endpoints.
+    #[doc(hidden)]
+    pub fn confined(&self) -> BTreeMap<String, BTreeSet<String>> {
+        let confined = self.docker.iter().filter(|(_, binding)| !binding.enforced_ids.is_empty());
+        confined.map(|(netns, binding)| (netns.clone(), binding.enforced_ids.clone())).collect()
+    }
+
     /// Takes the present containers and ports.
     pub fn follow(&mut self, host: &HostContainers, seen: &SeenPorts, engine: &SeenEngine, now: Timestamp) {
-        self.follow_own(host, seen, now);
+        self.follow_with_moves(host, seen, engine, now, |_| false);
+    }
 
+    /// Works like [`Self::follow`]. `is_moving` takes the id of a container, and tells whether the daemon itself has
+    /// disconnected the container in order to connect it again. Such a container stays closed.
+    #[doc(hidden)]
+    pub fn follow_with_moves(
+        &mut self,
+        host: &HostContainers,
+        seen: &SeenPorts,
+        engine: &SeenEngine,
+        now: Timestamp,
+        is_moving: impl Fn(&str) -> bool,
+    ) {
         for netns in self.sandboxes(host) {
             let mut binding = self.docker.remove(&netns).unwrap_or_default();
             let present = host.restricted.get(&netns);
             binding.follow_ports(&netns, seen);
 
             let is_enforced = present.is_some_and(|container| container.mode == PolicyMode::Enforce);
-            binding.is_leaving = !is_enforced && !binding.ports.is_empty() && binding.must_stay_closed(host, engine);
+            binding.is_leaving =
+                !is_enforced && !binding.ports.is_empty() && binding.must_stay_closed(host, engine, &is_moving);
             if !binding.is_leaving {
                 let Some(container) = present else { continue };
                 binding.container_id = container.docker_id().cloned();
@@ -193,13 +216,18 @@ impl Bindings {
             }
             self.docker.insert(netns, binding);
         }
+
+        self.follow_own(host, seen, now);
     }
 
     fn follow_own(&mut self, host: &HostContainers, seen: &SeenPorts, now: Timestamp) {
         self.own.retain(|name| seen.own.contains(name) && !host.own_ports.contains_key(name));
         self.sandboxes.retain(|_, EnforcedSandbox { enforced_ids, left }| {
+            // A container of Docker has a port here for IPv6, which opens no earlier than Docker's port.
+            let is_leaving = || self.docker.values().any(|own| own.is_leaving && own.enforced_ids == *enforced_ids);
+
             host.has_lost(enforced_ids)
-                && Duration::from_millis(now.0.abs_diff(*left.get_or_insert(now.0))) < LEAVING_TIME
+                && (Duration::from_millis(now.0.abs_diff(*left.get_or_insert(now.0))) < LEAVING_TIME || is_leaving())
         });
 
         for container in host.restricted.values().filter(|container| container.mode == PolicyMode::Enforce) {

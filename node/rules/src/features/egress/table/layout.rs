@@ -10,7 +10,8 @@ use pontoon_model::policy::{PolicyMode, Traffic};
 use super::change::Change;
 use super::groups::{Group, Groups, address_blocks};
 use super::rules::{
-    CLAIMED, CLAIMS, ENFORCED, FIRST_NUMBER, HELD, IpVersion, LINK_LOCAL, ON_LINK, RELEASED, TICKET_END, is_issued,
+    BESIDE_HELD, CLAIMED, CLAIMS, ENFORCED, FIRST_NUMBER, HELD, IpVersion, LINK_LOCAL, ON_LINK, RELEASED, TICKET_END,
+    is_issued,
 };
 use super::{Binding, InterlockPlan, Openings, TicketedPort, Wanted};
 use crate::dataplane::nft::{Elements, Set, Value};
@@ -270,7 +271,10 @@ fn hold_elements(wanted: &Wanted) -> Elements {
     let released = unbound.chain(audited).map(|port| RELEASED.element(key(port)));
     let held = wanted.held.iter().map(|bridge| HELD.element(key(bridge)));
 
-    held.chain(released).map(|element| (element, None)).collect()
+    let known = wanted.released.iter().chain(wanted.bound.keys()).filter(|_| !wanted.held.is_empty());
+    let beside_held = known.map(|port| BESIDE_HELD.element(key(port)));
+
+    held.chain(released).chain(beside_held).map(|element| (element, None)).collect()
 }
 
 fn is_enforced(binding: &Binding) -> bool {

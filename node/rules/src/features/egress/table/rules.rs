@@ -67,6 +67,8 @@ const LISTS: [&str; 2] = ["label", "command"];
 pub(super) const ENFORCED: Set = Set::new("enforced", &[Ifname]);
 /// Ports that pass a hold with any address.
 pub(super) const RELEASED: Set = Set::new("released", &[Ifname]);
+/// Known ports during a hold. They get no frames from a held port.
+pub(super) const BESIDE_HELD: Set = Set::new("beside_held", &[Ifname]);
 /// MAC and [`LINK_LOCAL`] of each port with IPv6.
 pub(super) const ON_LINK: Set = Set::new("on_link", &[Ifname, Mac, Ipv6]);
 /// Ticket for each claim of the interlock. A map with a size is faster, and both bridges have fewer ports.
@@ -95,7 +97,7 @@ pub const REFUSAL_SETS: [Set; 4] = [
 pub const OVERFLOWED: Set = Set::new("overflowed", &[Protocol]).filled_by_rules(256, "flags dynamic");
 
 /// Sets of the table for frames.
-const FRAME_SETS: [Set; 6] = [ENFORCED, RELEASED, CLAIMS, ON_LINK, V4.own, V6.own];
+const FRAME_SETS: [Set; 7] = [ENFORCED, RELEASED, BESIDE_HELD, CLAIMS, ON_LINK, V4.own, V6.own];
 /// Sets of the grants and lists that both versions of IP share.
 const GROUP_SETS: [Set; 5] = [TO_HOST, TO_INTERNET, PORTS, PROTOCOLS, EVERYTHING];
 
@@ -211,7 +213,7 @@ pub(super) fn is_of_group(element: &Element) -> bool {
 
 /// Returns whether an element belongs to the few with which new tables drop the frames of enforced and held ports.
 pub fn closes(element: &Element) -> bool {
-    [ENFORCED.name, RELEASED.name, HELD.name].contains(&element.set)
+    [ENFORCED.name, RELEASED.name, BESIDE_HELD.name, HELD.name].contains(&element.set)
 }
 
 /// Returns whether an element is a ticket with its address.
@@ -265,6 +267,8 @@ fn frame_chains() -> String {
         "type filter hook forward priority -200; policy accept;",
         // With `br_netfilter`, the kernel bridges a translated packet that was addressed to the host.
         "meta pkttype != host iifname @enforced drop",
+        // A held port has no element, and `ibrname` needs a further module. So the receiver tells the bridge.
+        "meta pkttype != host oifname @beside_held iifname != @released drop",
     ];
 
     [chain("unowned", &unowned), chain("from_port", &from_port), chain("to_neighbour", &to_neighbour)].concat()

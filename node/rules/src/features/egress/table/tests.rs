@@ -163,14 +163,17 @@ fn a_hold_surrounds_the_switch_of_the_containers() {
     layout.update(&with([]));
 
     let held = Wanted { held: ["bridge".into()].into(), released: ["veth9".into()].into(), ..with([container(2, 1)]) };
-    let switch = "claims command_lists4 enforced held label_lists4 own4 restricted4 tickets4";
+    let switch = "beside_held claims command_lists4 enforced held label_lists4 own4 restricted4 tickets4";
     assert_eq!(
         changed_sets(&layout.update(&held)),
         ["granted_ports issued4 prefixes4_24 prefixes4_32 released", switch]
     );
 
     let change = layout.update(&with([container(2, 0)]));
-    assert_eq!(changed_sets(&change), ["issued4", "claims command_lists4 own4 tickets4", "held", "released"]);
+    assert_eq!(
+        changed_sets(&change),
+        ["issued4", "beside_held claims command_lists4 own4 tickets4", "held", "released"]
+    );
 }
 
 #[test]
@@ -180,7 +183,7 @@ fn only_the_switch_exceeds_the_size_of_a_batch() {
     let names: BTreeSet<String> = (0..501).map(|number| format!("if{number}")).collect();
 
     let change = layout.update(&Wanted { held: names.clone(), released: names, ..with([]) });
-    assert_eq!(Vec::from_iter(change.transactions().iter().map(Vec::len)), [500, 1, 501]);
+    assert_eq!(Vec::from_iter(change.transactions().iter().map(Vec::len)), [500, 1, 1002]);
 }
 
 #[test]
@@ -269,7 +272,9 @@ fn new_tables_close_with_the_elements_of_ports_and_bridges() {
     let elements = Layout::new(0).update(&held).to;
 
     let closing = Vec::from_iter(elements.into_keys().filter(closes).map(|element| (element.set, family_of(&element))));
-    assert_eq!(closing, [("enforced", Family::Bridge), ("held", Family::Inet), ("released", Family::Bridge)]);
+    let of_hold = [("beside_held", Family::Bridge); 2];
+    let others = [("enforced", Family::Bridge), ("held", Family::Inet), ("released", Family::Bridge)];
+    assert_eq!(closing, [&of_hold[..], &others].concat());
 }
 
 #[test]
