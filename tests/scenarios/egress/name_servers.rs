@@ -116,6 +116,46 @@ fn the_cni_file_chooses_the_servers_and_the_status_names_a_replaced_one() -> Res
     })
 }
 
+#[test]
+fn a_nat_rule_for_port_53_holds_in_an_audit_and_is_named_under_enforce() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        Resolver::start(cluster.router(), ROUTER.into())?;
+        cluster.cli(0).run("network create shop --label pontoon.egress=audit")?;
+        let netns = start(cluster.engine(0), "api", "--net none", "")?;
+        let container = Container { name: "api".to_owned(), netns: netns.clone(), host: 0 };
+        let mut call = cluster.cni(&container, "shop").with_args(&format!("pontoon.allow-out={RULE}"));
+        call.add()?;
+        opens(&netns, OUTSIDE, PAY)?;
+
+        let redirect = |to: &str| {
+            let chain = format!("chain dns {{ type nat hook output priority -100; udp dport 53 dnat to {to}; }}");
+            netns.run("nft", &[&format!("table ip own; delete table ip own; table ip own {{ {chain}; }}")])
+        };
+        redirect(&ROUTER.to_string())?;
+        opens(&netns, OUTSIDE, ANSWERED.into()).context("in an audit")?;
+
+        cluster.cli(0).run("policy mode shop enforce --egress")?;
+        opens(&netns, OUTSIDE, PAY)?;
+        warns(cluster, 0, &["NAT rule in container api", &format!("{ROUTER}:53"), "nameservers"])?;
+
+        redirect("127.0.0.1:5353")?;
+        opens(&netns, OUTSIDE, PAY)?;
+        warns(cluster, 0, &["NAT rule in container api", "127.0.0.1:5353", "pontoon.dns=false"])?;
+
+        netns.run("nft", &["delete table ip own"])?;
+        opens(&netns, OUTSIDE, PAY)?;
+        is_quiet(cluster, 0)?;
+
+        // The cure of the first warning.
+        call.run("DEL")?;
+        redirect(&ROUTER.to_string())?;
+        call.config["dns"] = json!({"nameservers": [ROUTER]});
+        call.add()?;
+        opens(&netns, ROUTER, ANSWERED.into())?;
+        is_quiet(cluster, 0)
+    })
+}
+
 /// Returns a query for [`NAME`] as it is, with a signature, as a zone transfer, and as an update.
 fn messages() -> Result<[Vec<u8>; 4]> {
     let plain = question(NAME, RecordType::A)?.to_vec()?;
@@ -158,7 +198,7 @@ fn signed_queries_transfers_and_updates_reach_only_a_server_with_a_rule() -> Res
         for (name, labels, expected) in [
             ("allowed", with_server.clone(), [false, true, true, true]),
             ("forbidden", format!("pontoon.allow-out={RULE}"), [false; 4]),
-            // docs/known-issues.md advises this label for a container that redirects its own queries.
+            // The status advises this label for a container that redirects its own queries.
             ("uncaught", format!("{with_server};pontoon.dns=false"), [true; 4]),
         ] {
             let netns = start(cluster.engine(0), name, "--net none", "")?;
@@ -207,8 +247,21 @@ fn containers_conf_chooses_the_servers_of_podman_before_release() -> Result<()> 
         podman.exec("beside", &format!("nslookup -type=a {NAME}"))?;
         is_quiet(cluster, 1)?;
 
+        // docs/known-issues.md: the daemon does not know the file of one command.
         let text = format!("[containers]\ndns_servers = [\"{ROUTER}\"]\n");
-        cluster.booted(1).write("/etc/containers/containers.conf.d/dns.conf", &text)?;
+        let host = cluster.booted(1);
+        host.write("/root/own.conf", &text)?;
+        let run =
+            format!("CONTAINERS_CONF_OVERRIDE=/root/own.conf podman run -d --net shop -l pontoon.allow-out={RULE}");
+        host.run(&format!("{run} --name missed {IMAGE}"))?;
+        opens(&podman.netns("missed")?, ROUTER, PAY)?;
+        warns(cluster, 1, &["container missed", &format!("--dns {ROUTER}")])?;
+
+        podman.docker("rm --force --time 0 missed")?;
+        host.run(&format!("{run} --name told --dns {ROUTER} {IMAGE}"))?;
+        opens(&podman.netns("told")?, ROUTER, ANSWERED.into())?;
+
+        host.write("/etc/containers/containers.conf.d/dns.conf", &text)?;
         let job = format!("run --rm --net shop --label pontoon.allow-out={RULE} {IMAGE} nslookup -type=a {NAME}");
         let shown = podman.docker(&job)?;
         ensure!(shown.contains(&ANSWERED.to_string()), "{shown}");

@@ -1,12 +1,14 @@
 //! Finds the enforced containers that want another name server than the daemon asks, for the status.
 
 use std::collections::BTreeMap;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use pontoon_rules::cluster::notice::Notice;
-use pontoon_rules::features::dns::own_servers::{direct_notice, has_name_rule, replaced_notice, rights_of};
+use pontoon_rules::features::dns::own_servers::{
+    direct_notice, has_name_rule, redirected_notice, replaced_notice, rights_of,
+};
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::Endpoint;
 use pontoon_store::model::policy::PolicyMode;
@@ -34,13 +36,22 @@ struct Replacement {
     /// Tells the container from a later one on the same endpoint.
     engine_id: Option<String>,
     wanted: IpAddr,
+    /// Place to which the container's own NAT leads the queries for `wanted`.
+    redirected: Option<SocketAddr>,
     asked: Vec<IpAddr>,
     at: Instant,
 }
 
 impl OwnServers {
-    pub(super) fn note_replaced(&self, endpoint: &Endpoint, wanted: IpAddr, asked: Vec<IpAddr>) {
-        let replacement = Replacement { engine_id: endpoint.engine_id.clone(), wanted, asked, at: Instant::now() };
+    pub(super) fn note_replaced(
+        &self,
+        endpoint: &Endpoint,
+        wanted: IpAddr,
+        redirected: Option<SocketAddr>,
+        asked: Vec<IpAddr>,
+    ) {
+        let replacement =
+            Replacement { engine_id: endpoint.engine_id.clone(), wanted, redirected, asked, at: Instant::now() };
         self.replaced.lock().insert(endpoint.id, replacement);
     }
 
@@ -73,13 +84,16 @@ impl OwnServers {
     fn of_replacements(&self, view: &State) -> Vec<Notice> {
         let mut notices = Vec::new();
 
-        self.replaced.lock().retain(|id, Replacement { engine_id, wanted, asked, at }| {
+        self.replaced.lock().retain(|id, Replacement { engine_id, wanted, redirected, asked, at }| {
             let lasts = |own: &&Endpoint| {
                 let mode = rights_of(view, own).mode;
                 own.is_up() && own.engine_id == *engine_id && mode == PolicyMode::Enforce && at.elapsed() < WARNING_AGE
             };
             let endpoint = view.endpoints.get(id).filter(lasts);
-            notices.extend(endpoint.map(|own| replaced_notice(own, *wanted, asked)));
+            notices.extend(endpoint.map(|own| match redirected {
+                Some(to) => redirected_notice(own, *to, asked),
+                None => replaced_notice(own, *wanted, asked),
+            }));
             endpoint.is_some()
         });
         notices

@@ -6,6 +6,7 @@ use std::sync::{Arc, OnceLock};
 
 use hickory_proto::op::ResponseCode;
 use hickory_proto::rr::{DNSClass, Name};
+use pontoon_rules::features::dns::own_servers::Redirect;
 use pontoon_rules::features::dns::restricted::servers;
 use pontoon_rules::features::egress::rights::{Destination, Rights};
 use pontoon_store::model::id::EndpointId;
@@ -44,6 +45,8 @@ pub(super) struct OutsideQuery<'a> {
     pub(super) rights: &'a Rights,
     /// Server that the client has called; `None` for Docker's resolver and for a fallback. It never gets the query.
     pub(super) called: Option<IpAddr>,
+    /// Effect of the container's own NAT on a caught query.
+    pub(super) redirected: Option<Redirect>,
 }
 
 /// Resolves the outside names of one container.
@@ -69,7 +72,7 @@ impl OutsideNames {
 
     /// Returns the response. `None`, only in an audit: the query takes its usual way, and opens nothing.
     pub(super) async fn resolve(&self, asked: OutsideQuery<'_>) -> Option<Reaction> {
-        let OutsideQuery { message, query, transport, rights, called } = asked;
+        let OutsideQuery { message, query, transport, rights, called, redirected } = asked;
         let is_enforced = rights.mode == PolicyMode::Enforce;
         let name = name_text(query.message.queries[0].name());
         let endpoint = self.lookups.with_endpoints(|_, own| own.iter().find(|own| own.is_up()).map(|own| own.id));
@@ -83,7 +86,7 @@ impl OutsideNames {
             return Some(refusal(query, ResponseCode::NXDomain));
         }
 
-        let servers = self.servers(called, is_enforced).await;
+        let servers = self.servers(called, redirected, is_enforced).await;
         if servers.is_empty() {
             // musl tries no further search domain after SERVFAIL.
             return is_enforced.then(|| refusal(query, ResponseCode::NXDomain));
@@ -108,11 +111,13 @@ impl OutsideNames {
 
     /// Returns whether a server is on a network of the container, or has a rule. The filter still judges each packet.
     pub(super) fn may_call(&self, server: IpAddr, rights: &Rights) -> bool {
-        let (endpoint, is_inside) = self.lookups.with_endpoints(|view, own| {
-            let is_inside = servers(view, own, &[server], &[]).iter().any(|server| server.is_inside);
-            (own.iter().find(|own| own.is_up()).map(|own| own.id), is_inside)
-        });
-        is_inside || endpoint.is_some_and(|endpoint| self.has_rule_for(endpoint, server, rights))
+        let endpoint = self.lookups.with_endpoints(|_, own| own.iter().find(|own| own.is_up()).map(|own| own.id));
+        self.is_inside(server) || endpoint.is_some_and(|endpoint| self.has_rule_for(endpoint, server, rights))
+    }
+
+    /// Returns whether a server is on a network of the container.
+    pub(super) fn is_inside(&self, server: IpAddr) -> bool {
+        self.lookups.with_endpoints(|view, own| servers(view, own, &[server], &[]).iter().any(|own| own.is_inside))
     }
 
     /// Returns the allowed names that a query stands for: its own name, and the names whose aliases lead there. The type
@@ -166,7 +171,12 @@ impl OutsideNames {
     }
 
     /// Returns the servers to ask. In an audit, there are none if other servers would answer without the audit.
-    async fn servers(&self, called: Option<IpAddr>, is_enforced: bool) -> Vec<AskedServer> {
+    async fn servers(
+        &self,
+        called: Option<IpAddr>,
+        redirected: Option<Redirect>,
+        is_enforced: bool,
+    ) -> Vec<AskedServer> {
         // Podman describes a container after its start. A call to a server of the host need not wait for that.
         if self.chosen.get().is_none()
             && let Some(servers) = chosen(&self.lookups, !called.is_some_and(is_of_host)).await
@@ -181,12 +191,15 @@ impl OutsideNames {
         let listed = addresses(&chosen);
         let is_usual = |called: &IpAddr| if listed.is_empty() { is_of_host(*called) } else { listed.contains(called) };
         let unusual = called.filter(|called| !is_usual(called)).or(listed.iter().copied().find(IpAddr::is_loopback));
-        if !is_enforced && unusual.is_some() {
+        if !is_enforced && (unusual.is_some() || redirected.is_some()) {
             return Vec::new();
         }
 
         let usable = self.usable(&chosen);
-        self.note_replacement(called, unusual, &usable);
+        match redirected.filter(|redirect| usable.iter().all(|server| server.address != redirect.to)) {
+            Some(redirect) => self.note_redirect(redirect, &usable),
+            None => self.note_replacement(called, unusual, &usable),
+        }
         usable
     }
 
@@ -213,11 +226,27 @@ impl OutsideNames {
 
         self.lookups.with_endpoints(|_, own| match (own.first(), replaced) {
             (Some(endpoint), Some(replaced)) => {
-                own_servers.note_replaced(endpoint, replaced, asked.iter().map(|server| server.address.ip()).collect());
+                own_servers.note_replaced(
+                    endpoint,
+                    replaced,
+                    None,
+                    asked.iter().map(|server| server.address.ip()).collect(),
+                );
             }
             // Podman may have told the container's servers only after its first query.
             (Some(endpoint), None) => own_servers.note_asked(endpoint, called),
             (None, _) => {}
+        });
+    }
+
+    /// Tells the status that the container's own NAT rule has no effect on the query.
+    fn note_redirect(&self, Redirect { from, to }: Redirect, asked: &[AskedServer]) {
+        let asked = asked.iter().map(|server| server.address.ip()).collect();
+
+        self.lookups.with_endpoints(|_, own| {
+            if let Some(endpoint) = own.first() {
+                self.lookups.names.own_servers.note_replaced(endpoint, from, Some(to), asked);
+            }
         });
     }
 

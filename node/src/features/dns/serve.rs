@@ -170,7 +170,9 @@ impl ContainerDns {
             let addresses = spawn_blocking(move || ids.iter().flat_map(|id| files.addresses(id, &network)).collect());
             return Some(answer_addresses(&query, transport, addresses.await.unwrap_or_default()));
         }
-        self.outside.resolve(OutsideQuery { message, query: &query, transport, rights, called: None }).await
+        self.outside
+            .resolve(OutsideQuery { message, query: &query, transport, rights, called: None, redirected: None })
+            .await
     }
 
     /// Sends the reaction to a datagram, or else forwards the datagram.

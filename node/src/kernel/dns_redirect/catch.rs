@@ -124,6 +124,17 @@ impl Catch {
         self.table.lock().server_of(listener, client)
     }
 
+    /// Returns the place to which the container's own NAT rules lead the queries for a server, if any. A probe finds the
+    /// rules of nftables and of both kinds of iptables.
+    pub(crate) fn redirection(&self, server: IpAddr) -> io::Result<Option<SocketAddr>> {
+        let server = SocketAddr::new(server, DNS_PORT);
+        let socket = UdpSocket::from(self.socket(Domain::for_address(server), Type::DGRAM)?);
+        socket.connect(server)?;
+        socket.send(&[])?;
+
+        self.table.lock().end_of_probe(socket.local_addr()?, server)
+    }
+
     /// Opens a non-blocking socket whose packets pass the catch.
     pub(crate) fn socket(&self, domain: Domain, kind: Type) -> io::Result<Socket> {
         let socket = netns::socket_in(&self.namespace, || Socket::new(domain, kind.nonblocking(), None))?;

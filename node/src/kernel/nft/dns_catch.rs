@@ -8,6 +8,13 @@
 //!
 //! NAT decides once for each flow, and a client such as nginx keeps one flow for ever. With the zone, the same flow has
 //! one tracking entry for its caught packets, and another one for the times without the table.
+//!
+//! A *probe* shows where the container's own NAT would lead a query. It is an empty datagram with the mark of a forwarded
+//! query. The last chain keeps a probe that no rule has translated in the container:
+//!
+//! ```text
+//! probe:     FAMILY udp dport 53, forwarded, empty:                            dnat to ADDRESS:9
+//! ```
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -39,17 +46,23 @@ pub(in crate::kernel) const FORWARDED_MARK: u32 = 0x5000_0035;
 
 const SELECT: &str = "select";
 const TRANSLATE: &str = "translate";
+const PROBE: &str = "probe";
 const DETOUR: &str = "detour";
 /// Before the container's own rules, which could remove the mark or switch the tracking off.
 const SELECT_PRIORITY: i32 = -310;
 /// Before the container's own NAT, and before the services. Both then translate the forwarded query.
 const TRANSLATE_PRIORITY: i32 = -110;
+/// Port of the service "discard", at which an untranslated probe ends.
+const DISCARD_PORT: u16 = 9;
+/// Value of the field "length" in an empty datagram.
+const EMPTY_LENGTH: u16 = 8;
 
 // Offsets in bytes: in an IP header, and from the start of a UDP or TCP header.
 const IPV4_CHECKSUM: i32 = 10;
 const IPV4_DESTINATION: i32 = 16;
 const IPV6_DESTINATION: i32 = 24;
 const DESTINATION_PORT: i32 = 2;
+const UDP_LENGTH: i32 = 4;
 const DNS_FLAGS: i32 = 10;
 
 /// Selects the response bit, the opcode, "recursion desired", and the numbers of questions and answers in a DNS header.
@@ -100,33 +113,65 @@ impl CatchTable {
         let mut changes = vec![
             chain(SELECT, "filter", libc::NF_INET_LOCAL_OUT, SELECT_PRIORITY),
             chain(TRANSLATE, "nat", libc::NF_INET_LOCAL_OUT, TRANSLATE_PRIORITY),
+            chain(PROBE, "nat", libc::NF_INET_LOCAL_OUT, i32::MAX),
         ];
         for listener in listeners {
             changes.extend([rule(SELECT, &listener.selection()), rule(TRANSLATE, &listener.translation())]);
+            if listener.protocol == Protocol::Udp {
+                changes.push(rule(PROBE, &listener.probe_end()));
+            }
         }
         commit(&mut self.0, &changes)
     }
 
     /// Returns the server that a client has called: `conntrack -G --reply-src LISTENER --reply-dst CLIENT`.
     pub(in crate::kernel) fn server_of(&mut self, listener: CatchListener, client: SocketAddr) -> io::Result<IpAddr> {
-        let (family, source, destination) = match client {
+        let (_, server) = self.other_tuple(CTA_TUPLE_REPLY, listener.protocol_number(), listener.address, client)?;
+        Ok(server.ip())
+    }
+
+    /// Returns the place to which the container's own NAT has led a probe; `None` if no rule has translated the probe.
+    pub(in crate::kernel) fn end_of_probe(
+        &mut self,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> io::Result<Option<SocketAddr>> {
+        let (end, _) = self.other_tuple(CTA_TUPLE_ORIG, libc::IPPROTO_UDP as u8, from, to)?;
+        let is_discarded = end.ip().is_loopback() && end.port() == DISCARD_PORT;
+        Ok((end != to && !is_discarded).then_some(end))
+    }
+
+    /// Finds a flow by one of its two tuples, and returns the source and the destination of the other tuple.
+    fn other_tuple(
+        &mut self,
+        known: u16,
+        protocol: u8,
+        from: SocketAddr,
+        to: SocketAddr,
+    ) -> io::Result<(SocketAddr, SocketAddr)> {
+        let (family, source, destination) = match to {
             SocketAddr::V4(_) => (NetfilterProtoFamily::IPv4, CTA_IP_V4_SRC, CTA_IP_V4_DST),
             SocketAddr::V6(_) => (NetfilterProtoFamily::IPv6, CTA_IP_V6_SRC, CTA_IP_V6_DST),
         };
-        let addresses = [raw(source, &octets(listener.address)), raw(destination, &octets(client))];
+        let addresses = [raw(source, &octets(from)), raw(destination, &octets(to))];
         let ports = [
-            raw(CTA_PROTO_NUM, &[listener.protocol_number()]),
-            raw(CTA_PROTO_SRC_PORT, &listener.address.port().to_be_bytes()),
-            raw(CTA_PROTO_DST_PORT, &client.port().to_be_bytes()),
+            raw(CTA_PROTO_NUM, &[protocol]),
+            raw(CTA_PROTO_SRC_PORT, &from.port().to_be_bytes()),
+            raw(CTA_PROTO_DST_PORT, &to.port().to_be_bytes()),
         ];
 
-        let attributes = vec![nest(CTA_TUPLE_REPLY, &[nest(CTA_TUPLE_IP, &addresses), nest(CTA_TUPLE_PROTO, &ports)])];
+        let attributes = vec![nest(known, &[nest(CTA_TUPLE_IP, &addresses), nest(CTA_TUPLE_PROTO, &ports)])];
         let request = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
         let entries = self.0.exchange(&encode(family, 0, request.into()))?;
 
-        let server =
-            entries.first().and_then(|entry| nested(entry.bytes(CTA_TUPLE_ORIG), &[CTA_TUPLE_IP, destination]));
-        server.and_then(ip_from_bytes).ok_or_else(|| io::ErrorKind::NotFound.into())
+        let other = if known == CTA_TUPLE_ORIG { CTA_TUPLE_REPLY } else { CTA_TUPLE_ORIG };
+        let end = |address, port| {
+            let tuple = entries.first()?.bytes(other);
+            let port = u16::from_be_bytes(nested(tuple, &[CTA_TUPLE_PROTO, port])?.try_into().ok()?);
+            Some(SocketAddr::new(ip_from_bytes(nested(tuple, &[CTA_TUPLE_IP, address])?)?, port))
+        };
+        let ends = end(source, CTA_PROTO_SRC_PORT).zip(end(destination, CTA_PROTO_DST_PORT));
+        ends.ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 }
 
@@ -227,6 +272,20 @@ impl CatchListener {
         }
 
         rule.extend([constant(libc::NFT_REG_1, &self.zone()), original_zone(NFTA_CT_SREG)]);
+        rule
+    }
+
+    fn probe_end(self) -> Vec<DefaultNla> {
+        let mut rule = self.port_match();
+        rule.extend([
+            meta(libc::NFT_META_MARK),
+            compare(libc::NFT_CMP_EQ, &FORWARDED_MARK.to_ne_bytes()),
+            payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, UDP_LENGTH, size_of::<u16>()),
+            compare(libc::NFT_CMP_EQ, &EMPTY_LENGTH.to_be_bytes()),
+            constant(libc::NFT_REG_1, &octets(self.address)),
+            constant(libc::NFT_REG_2, &DISCARD_PORT.to_be_bytes()),
+            dnat(self.family()),
+        ]);
         rule
     }
 

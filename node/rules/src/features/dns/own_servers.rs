@@ -1,6 +1,6 @@
 //! Warnings about an enforced container that wants another name server than the daemon asks.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use pontoon_model::object::Endpoint;
@@ -17,10 +17,41 @@ use crate::features::egress::rights::Rights;
 /// Port of a name server.
 const DNS_PORT: u16 = 53;
 
+/// The effect of a container's own NAT rule on its queries.
+#[derive(Debug, Clone, Copy)]
+pub struct Redirect {
+    /// Server that the client has called.
+    pub from: IpAddr,
+    /// Place to which the rule leads the query.
+    pub to: SocketAddr,
+}
+
+fn listed(servers: &[IpAddr]) -> String {
+    let servers = Vec::from_iter(servers.iter().map(IpAddr::to_string));
+    if servers.is_empty() { "no server".to_owned() } else { servers.join(", ") }
+}
+
+/// Returns the warning for a query that has gone to the `asked` servers, although the container's NAT leads it `to`
+/// another place.
+pub fn redirected_notice(endpoint: &Endpoint, to: SocketAddr, asked: &[IpAddr]) -> Notice {
+    let evidence = format!(
+        "a NAT rule in container {} leads its queries to {to}, but under egress rules pontoond asks {}",
+        endpoint.name,
+        listed(asked)
+    );
+
+    // The user can choose only a server outside the container, at the usual port.
+    if to.port() == DNS_PORT && !to.ip().is_loopback() {
+        return Notice::new(evidence, replaced_notice(endpoint, to.ip(), asked).cure);
+    }
+    let cure = "remove the rule, or create the container again with the label pontoon.dns=false and with addresses in \
+                its egress rules";
+    Notice::new(evidence, cure)
+}
+
 /// Returns the warning for a query that has gone to the `asked` servers in place of the `wanted` one.
 pub fn replaced_notice(endpoint: &Endpoint, wanted: IpAddr, asked: &[IpAddr]) -> Notice {
-    let asked = Vec::from_iter(asked.iter().map(IpAddr::to_string));
-    let asked = if asked.is_empty() { "no server".to_owned() } else { asked.join(", ") };
+    let asked = listed(asked);
     let name = &endpoint.name;
     let evidence =
         format!("container {name} wants the name server {wanted}, but under egress rules pontoond asks {asked}");

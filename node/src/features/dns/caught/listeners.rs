@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use hickory_proto::op::ResponseCode;
+use pontoon_rules::features::dns::own_servers::Redirect;
 use pontoon_rules::features::dns::without_search_domain;
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::model::policy::PolicyMode;
@@ -53,6 +54,13 @@ pub(super) struct OpenCatch {
 struct SentDatagram {
     socket: UdpSocket,
     _permit: SemaphorePermit<'static>,
+}
+
+/// The destination of a restricted container's query. [`OutsideQuery`] explains the fields.
+#[derive(Clone, Copy, Default)]
+struct CalledServer {
+    called: Option<IpAddr>,
+    redirected: Option<Redirect>,
 }
 
 /// The sockets of one address family.
@@ -142,7 +150,7 @@ impl CaughtDns {
         &self,
         message: &[u8],
         transport: Transport,
-        called: Option<IpAddr>,
+        CalledServer { called, redirected }: CalledServer,
     ) -> Option<Reaction> {
         let rights = self.lookups.rights()?;
         let is_enforced = rights.mode == PolicyMode::Enforce;
@@ -168,13 +176,30 @@ impl CaughtDns {
             return Some(refusal(&query, ResponseCode::NXDomain));
         }
 
-        self.outside.resolve(OutsideQuery { message, query: &query, transport, rights: &rights, called }).await
+        self.outside
+            .resolve(OutsideQuery { message, query: &query, transport, rights: &rights, called, redirected })
+            .await
     }
 
-    /// Returns the server that a client has called; `None` for a fallback.
-    async fn called(&self, protocol: Protocol, client: SocketAddr) -> Option<IpAddr> {
-        let called = self.about_flow(protocol, client, Catch::server_of).await.ok()?;
-        host_server(&self.lookups, called).await.is_none().then_some(called)
+    /// Returns the server that a client has called.
+    async fn called(&self, protocol: Protocol, client: SocketAddr) -> CalledServer {
+        let Ok(from) = self.about_flow(protocol, client, Catch::server_of).await else {
+            return CalledServer::default();
+        };
+        let called = host_server(&self.lookups, from).await.is_none().then_some(from);
+
+        // The daemon asks such a server from the container, where each NAT rule holds. A service's rule is one of them.
+        if called.is_some_and(|server| self.outside.is_inside(server)) {
+            return CalledServer { called, redirected: None };
+        }
+        CalledServer { called, redirected: self.redirection(from).await.map(|to| Redirect { from, to }) }
+    }
+
+    /// Returns the place to which the container's own NAT leads the queries for a server.
+    async fn redirection(&self, server: IpAddr) -> Option<SocketAddr> {
+        let open = self.open.clone();
+        // A query could not take the way of a probe that has failed.
+        spawn_blocking(move || open.catch().redirection(server)).await.ok()?.ok()?
     }
 
     fn is_enforced(&self) -> bool {
@@ -213,6 +238,9 @@ impl CaughtDns {
         let Some(server) = host_server(&self.lookups, called.ip()).await else { return Ok((inside, called)) };
         if self.is_enforced() {
             return Err(io::ErrorKind::PermissionDenied.into());
+        }
+        if self.redirection(called.ip()).await.is_some() {
+            return Ok((inside, called));
         }
         Ok((host_socket(server, inside.r#type()?)?, server))
     }
@@ -374,7 +402,7 @@ impl NameServer for CaughtDns {
         self.count(AnswerKind::PassedOn, since);
 
         // The socket can be one of the host, which the filter does not see.
-        let is_of_host = self.called(Protocol::Tcp, client).await != Some(server.peer_addr()?.ip());
+        let is_of_host = self.called(Protocol::Tcp, client).await.called != Some(server.peer_addr()?.ip());
         tokio::select! {
             ended = splice(&mut connection.stream, server) => ended?,
             () = self.wait_enforced(), if is_of_host => {}
