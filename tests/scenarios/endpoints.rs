@@ -100,12 +100,14 @@ fn a_full_network_says_how_many_are_held() -> Result<()> {
         cluster.cli(0).refuses(&late.attach_line("small", ""), "NETWORK_FULL", &["small", "5 active", "1 reserved"])?;
         untouched(cluster, &late)?;
         cluster.cli(0).run("detach --name c0")?;
-        cluster.cli(0).refuses(&late.attach_line("small", ""), "NETWORK_FULL", &["4 active", "1 cooling"])?;
         // A container gets the previous address back, even from a cooling lease.
         let again = Container { name: "c0".to_owned(), ..cluster.container(0, "c0-again")? };
         let attached = cluster.attach(&again, "small", "")?;
         ensure!(attached.addresses == ["10.5.0.2".parse::<IpAddr>()?], "{attached:?}");
-        Ok(())
+
+        // Any other container waits for the end of the cooling.
+        cluster.cli(0).run("detach --name c0")?;
+        cluster.attach(&late, "small", "").map(drop)
     })
 }
 
@@ -297,19 +299,15 @@ fn reserved_addresses_wait_for_their_names() -> Result<()> {
 }
 
 #[test]
-fn a_released_address_is_free_when_the_hint_says() -> Result<()> {
+fn an_attach_waits_for_a_released_address() -> Result<()> {
     alone(|cluster| {
         let first = cluster.container(0, "first")?;
         let second = cluster.container(0, "second")?;
         cluster.attach(&first, "small", "--ip 10.5.0.5")?;
         cluster.cli(0).run("detach --name first")?;
 
-        let line = second.attach_line("small", "--ip 10.5.0.5");
-        let error = cluster.cli(0).refused(&line)?.text();
-        ensure!(error.contains("try again in 6 s"), "{error}");
-
-        // docs/known-issues.md advises this repetition. Without the early release, the address would cool for a minute.
-        wait_for("the address", Duration::from_secs(30), || cluster.cli(0).run(&line)).map(drop)
+        // Without the early release, the address would cool for a minute.
+        cluster.attach(&second, "small", "--ip 10.5.0.5").map(drop)
     })
 }
 

@@ -45,8 +45,7 @@ impl HostTable<'_> {
         let addresses = (request.network, &request.addresses[..]);
         // Each write has its own deadline, so that the waits on a busy host use up none.
         let end = || Instant::now() + WRITE_DEADLINE;
-        let propose =
-            async |command| endpoint_of(member.propose_with_addresses(end(), addresses, command, origin).await?);
+        let propose = async |command| endpoint_of(member.propose_after_cooling(addresses, command, origin).await?);
 
         if !self.takes_attached_rows().await {
             let endpoint = propose(Command::CreateEndpoint(request.clone())).await?;

@@ -1,4 +1,5 @@
-//! Recalls a requested address from the block of a node, or from a spare of an earlier release.
+//! Recalls a requested address from the block of a node, or from a spare of an earlier release, and waits for a
+//! cooling one.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -12,14 +13,54 @@ use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::{Instant, sleep};
 
 use crate::error::DaemonError;
-use crate::member::Member;
+use crate::member::{Member, WRITE_DEADLINE};
 
 /// Maximum time to wait for another node to give an address back. A node that works needs some 20 ms.
 const RECALL_TIMEOUT: Duration = Duration::from_secs(2);
 /// Delay before another request for a recalled address.
 const RETRY_DELAY: Duration = Duration::from_millis(25);
+/// Maximum time for which a command waits for a cooling address. While a node is silent, an address cools for a minute.
+const COOLING_TIMEOUT: Duration = Duration::from_secs(15);
+/// Delay before another request for a cooling address.
+const COOLING_RETRY_DELAY: Duration = Duration::from_millis(500);
 
 impl Member {
+    /// Proposes a user's command like [`Self::propose_with_addresses`], and waits for the end of a cooling that causes a
+    /// refusal. Each attempt has its own deadline.
+    pub(crate) async fn propose_after_cooling(
+        &self,
+        (network, addresses): (NetworkId, &[IpAddr]),
+        command: Command,
+        origin: Option<&Origin>,
+    ) -> Result<Outcome, DaemonError> {
+        let give_up = Instant::now() + COOLING_TIMEOUT;
+        let is_any_cooling = || is_cooling(&self.replica(), network, None);
+        let is_wanted_cooling = || addresses.iter().any(|own| is_cooling(&self.replica(), network, Some(*own)));
+
+        loop {
+            // The cooling can end between the refusal and the test after it.
+            let was_wanted_cooling = is_wanted_cooling();
+            let was_any_cooling = is_any_cooling();
+            let end = Instant::now() + WRITE_DEADLINE;
+            let refusal = match self.propose_with_addresses(end, (network, addresses), command.clone(), origin).await {
+                Err(error) if error.is(Reason::AddressTaken) || error.is(Reason::NetworkFull) => error,
+                answer => return answer,
+            };
+
+            // Another host may have released the address a moment ago. The refusal stands without a fresh replica.
+            let _ = self.refresh().await;
+            let may_become_free = if refusal.is(Reason::NetworkFull) {
+                was_any_cooling || is_any_cooling()
+            } else {
+                was_wanted_cooling || is_wanted_cooling()
+            };
+            if !may_become_free || Instant::now() >= give_up {
+                return Err(refusal);
+            }
+            sleep(COOLING_RETRY_DELAY).await;
+        }
+    }
+
     /// Proposes a command that requests addresses of a network, like [`Self::propose_until`]. If a block or a spare has
     /// one of the addresses, recalls the address and tries again.
     pub(crate) async fn propose_with_addresses(
