@@ -6,7 +6,7 @@ mod shop;
 
 use std::fs;
 use std::net::IpAddr;
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Plugin, Project};
@@ -347,18 +347,22 @@ fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release()
     })
 }
 
+/// Returns the creation time of the second host's network, in milliseconds since 1970.
+fn created_at(cluster: &Cluster) -> Result<u128> {
+    Ok(inspect(cluster, 1, NETWORK)?["created_ms"].to_string().trim_matches('"').parse()?)
+}
+
 #[test]
 fn a_draft_survives_a_boot_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         cluster.cut_power(0)?;
-        let began = std::time::UNIX_EPOCH.elapsed()?.as_secs();
+        let began = UNIX_EPOCH.elapsed()?.as_millis();
         let shop = Shop::up(cluster, 1, "shop", ENFORCE)?;
         let drafted = is_draft(cluster, &shop.serve(cluster)?)?;
         let service = shop.service(cluster)?;
 
-        // docs/known-issues.md: only the engine knows the age of a draft.
-        let created = cluster.engine(1).docker(&format!("network inspect --format {{{{.Created.Unix}}}} {NETWORK}"))?;
-        ensure!(created.trim().parse::<u64>()? >= began, "{created}");
+        let created = created_at(cluster)?;
+        ensure!(created >= began, "the draft is from {created}, and its deployment from {began}");
 
         cluster.cut_power(1)?;
         cluster.boot(1)?;
@@ -366,6 +370,7 @@ fn a_draft_survives_a_boot_before_release() -> Result<()> {
         shop.works_alone(cluster, &members)?;
         ensure!(is_draft(cluster, &members)? == drafted, "the network has lost {drafted:?}");
         ensure!(shop.service(cluster)? == service, "the service has lost {service:?}");
+        ensure!(created_at(cluster)? == created, "the draft has lost its age");
 
         cluster.boot(0)?;
         entry(cluster, 0).leads_to(&["web2"])?;

@@ -8,10 +8,11 @@ use std::sync::Arc;
 use pontoon_rules::containers::single::Roles;
 use pontoon_rules::containers::table::PastAddresses;
 use pontoon_rules::features::services::anticipate_ports_with_dead;
-use pontoon_store::model::id::{EndpointId, NodeId};
+use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::report::{ReportContainers, Row};
 use pontoon_store::model::state::{ObjectKey, State};
+use pontoon_store::model::time::Timestamp;
 use pontoon_store::{StateGuard, Store};
 
 use super::creation::unreported_reuse;
@@ -60,6 +61,7 @@ struct Overlay<'a> {
     past: &'a PastAddresses,
     /// Nodes whose host does not answer.
     dead: &'a BTreeSet<NodeId>,
+    draft_times: &'a [(NetworkId, Timestamp)],
 }
 
 /// Inputs of a view. The cached view is current while the version stays the same.
@@ -95,6 +97,7 @@ impl Containers {
             cache.anticipates |= holdings.any(|holding| holding.declares(&replica));
             let roles = tables.roles.clone();
             let dead = tables.dead.clone();
+            let draft_times = Vec::from_iter(tables.local.iter().flat_map(|table| table.draft_times()));
             drop(tables);
 
             // The change log of an observer does not explain all its changes.
@@ -107,7 +110,7 @@ impl Containers {
                 store,
                 &replica,
                 self.node,
-                &Overlay { reports: &reports, roles: &roles, past: &past, dead: &dead },
+                &Overlay { reports: &reports, roles: &roles, past: &past, dead: &dead, draft_times: &draft_times },
             );
         }
 
@@ -174,7 +177,7 @@ impl Tables {
 impl ViewCache {
     /// Brings the copy up to date with the replica, and lays this host's knowledge over the copy.
     fn update(&mut self, store: &Store, replica: &State, me: NodeId, overlay: &Overlay<'_>) {
-        let Overlay { reports, roles, past, dead } = *overlay;
+        let Overlay { reports, roles, past, dead, draft_times } = *overlay;
         let has_overlay =
             !reports.is_empty() || !roles.overruled(replica, me).is_empty() || !past.of_drafts(replica, me).is_empty();
         self.differs = has_overlay || self.anticipates;
@@ -196,6 +199,11 @@ impl ViewCache {
         };
 
         self.overlaid = reports.iter().flat_map(|report| copy.lay_over(report)).collect();
+        for (id, created) in draft_times {
+            if let Some(draft) = copy.networks.get_mut(id).filter(|network| network.draft) {
+                draft.created = *created;
+            }
+        }
         self.overlaid.extend(roles.overrule(&mut copy, me));
         self.overlaid.extend(past.lay_over(&mut copy, me));
 

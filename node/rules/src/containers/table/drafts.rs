@@ -15,6 +15,7 @@ use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::report::Row;
 use pontoon_model::service::VirtualService;
 use pontoon_model::state::State;
+use pontoon_model::time::Timestamp;
 
 use super::{Context, Holding, Step, Table};
 use crate::containers::compose;
@@ -41,10 +42,18 @@ impl Table {
         // No start must wait for a report.
         let mut holding = Holding { copy, declaration, ..Holding::default() };
         holding.stock.is_shared = true;
+        holding.stock.drafted = Some(context.now.0);
 
         self.holdings.insert(network, Arc::new(holding));
         self.follow(context, network);
         Ok(network)
+    }
+
+    /// Returns the creation times of the networks that are drafts. A view would give them the time of the log's last entry.
+    #[doc(hidden)]
+    pub fn draft_times(&self) -> Vec<(NetworkId, Timestamp)> {
+        let drafts = self.holdings.iter().filter(|(_, holding)| holding.declaration.network.is_some());
+        drafts.filter_map(|(network, holding)| Some((*network, Timestamp(holding.stock.drafted?)))).collect()
     }
 
     /// Records the ports of this node's host link, and creates the link if necessary.

@@ -61,6 +61,9 @@ pub struct Stock {
     /// Containers that have lost their endpoints in a takeover.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) displaced: Vec<DisplacedContainer>,
+    /// Time at which the node has created the network as a draft, in milliseconds since 1970.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) drafted: Option<u64>,
 }
 
 /// An address that the node may give to a container.
