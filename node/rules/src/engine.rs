@@ -16,6 +16,7 @@ use pontoon_proto::ShellCommand;
 use crate::dataplane::gateway;
 use crate::dataplane::observed::HostFacts;
 
+mod conflicts;
 mod cut_off;
 mod details;
 mod health;
@@ -36,6 +37,9 @@ mod unconnected;
 #[cfg(test)]
 mod tests;
 
+use conflicts::Planning;
+#[doc(hidden)]
+pub use conflicts::{Conflict, ConflictKind};
 pub use details::detail_changes;
 pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
@@ -204,6 +208,11 @@ pub fn gone(network: NetworkId, node: NodeId) -> Command {
 
 /// Plans the steps of node `me` from the networks and containers of its engine.
 pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
+    plan_with_conflicts(state, me, seen).0
+}
+
+/// Returns the [`plan`], and its problems with their kinds.
+fn plan_with_conflicts(state: &State, me: NodeId, seen: &SeenEngine) -> (EnginePlan, Vec<Conflict>) {
     let mut copies = BTreeMap::new();
     for network in state.networks.values() {
         if let Some(copy) = find_copy(state, me, seen, network) {
@@ -212,7 +221,7 @@ pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
     }
     let view = EngineView { state, me, seen, copies };
 
-    let mut plan = EnginePlan::default();
+    let mut plan = Planning::default();
     for network in state.networks.values() {
         view.plan_network(&mut plan, network);
     }
@@ -226,7 +235,7 @@ pub fn plan(state: &State, me: NodeId, seen: &SeenEngine) -> EnginePlan {
 
     let held = state.leases.values().filter(|lease| lease.held_for() == Some(me));
     plan.orphans.extend(held.map(|lease| Orphan::Address(lease.network, lease.address, lease.epoch)));
-    plan
+    plan.finish()
 }
 
 /// Returns the engine's copy of a network of the cluster: the copy that this node has reported, else a copy whose
@@ -255,7 +264,7 @@ struct EngineView<'a> {
 }
 
 impl EngineView<'_> {
-    fn plan_network(&self, plan: &mut EnginePlan, network: &Network) {
+    fn plan_network(&self, plan: &mut Planning, network: &Network) {
         if network.provisional {
             self.plan_provisional(plan, network);
             return;
@@ -278,7 +287,7 @@ impl EngineView<'_> {
     }
 
     /// Plans a network whose name the cluster does not know yet.
-    fn plan_provisional(&self, plan: &mut EnginePlan, network: &Network) {
+    fn plan_provisional(&self, plan: &mut Planning, network: &Network) {
         match self.copies.get(&network.id) {
             Some(copy) => plan.steps.push(EngineStep::Name {
                 network: network.id,
@@ -302,18 +311,19 @@ impl EngineView<'_> {
     }
 
     /// Plans a network that the engine lacks.
-    fn plan_missing(&self, plan: &mut EnginePlan, network: &Network) {
+    fn plan_missing(&self, plan: &mut Planning, network: &Network) {
         let same_name = || self.seen.networks.iter().filter(|net| net.name == network.name);
 
         if same_name().any(|net| !net.ours) {
-            plan.problems.push(format!(
+            let evidence = format!(
                 "the engine has a network {} that does not belong to the cluster and blocks the cluster's network of \
-                 the same name: remove one of the two networks",
+                 the same name",
                 network.name
-            ));
+            );
+            plan.conflicts.push(ConflictKind::NetworkName.with(evidence, "remove one of the two networks"));
         } else if self.seen.needs_ipv4 && network.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6()) {
-            plan.problems
-                .push(format!("network {} has no IPv4: upgrade this host to Docker 28 or later", network.name));
+            let evidence = format!("network {} has no IPv4", network.name);
+            plan.conflicts.push(ConflictKind::NeedsIpv4.with(evidence, "upgrade this host to Docker 28 or later"));
         } else if same_name().all(|net| self.is_removable(net)) {
             plan.steps.push(EngineStep::Create(network.clone()));
         }
@@ -334,7 +344,7 @@ impl EngineView<'_> {
     }
 
     /// Plans an orphan: removes the network, or reports the containers that keep the network in use.
-    fn plan_orphan(&self, plan: &mut EnginePlan, net: &SeenNetwork) {
+    fn plan_orphan(&self, plan: &mut Planning, net: &SeenNetwork) {
         if self.is_removable(net) {
             // The removal comes first, because another network may need the name.
             plan.steps.insert(0, EngineStep::remove(net));
@@ -351,13 +361,11 @@ impl EngineView<'_> {
             Some(other) if Some(other) != own_cluster => format!("belongs to another cluster ({other})"),
             _ => "does not belong to the cluster".to_owned(),
         };
-        plan.problems.push(format!(
-            "network {} in the engine {owner}, but has the containers {}: remove the containers or connect them to \
-             another network, and then run {}",
-            net.name,
-            names.join(", "),
-            ShellCommand::new("docker network rm").arg(&net.name)
-        ));
+        let evidence =
+            format!("network {} in the engine {owner}, but has the containers {}", net.name, names.join(", "));
+        let remove = ShellCommand::new("docker network rm").arg(&net.name);
+        let cure = format!("remove the containers or connect them to another network, and then run {remove}");
+        plan.conflicts.push(ConflictKind::LeftOver.with(evidence, cure));
     }
 }
 
@@ -431,7 +439,7 @@ struct AttachedContainer<'a> {
 }
 
 /// Compares the endpoints of node `me` that are up with the containers of its engine.
-fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenEngine) {
+fn plan_endpoints(plan: &mut Planning, state: &State, me: NodeId, seen: &SeenEngine) {
     let mut by_engine_id = BTreeMap::new();
     for container in &seen.containers {
         for attachment in container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty()) {
@@ -455,18 +463,19 @@ fn plan_endpoints(plan: &mut EnginePlan, state: &State, me: NodeId, seen: &SeenE
 }
 
 /// Plans the report of a running container, unless its endpoint is up to date.
-fn plan_placement(plan: &mut EnginePlan, state: &State, endpoint: &Endpoint, attached: &AttachedContainer<'_>) {
+fn plan_placement(plan: &mut Planning, state: &State, endpoint: &Endpoint, attached: &AttachedContainer<'_>) {
     let AttachedContainer { container, attachment } = attached;
 
     let name = match name_conflict(state, endpoint, &container.name) {
         None => container.name.clone(),
         Some((owner, network)) => {
             let short_id = Endpoint::short_id(&attachment.endpoint);
-            plan.problems.push(format!(
+            let evidence = format!(
                 "container {} of the engine has the same name as a container of {owner} on network \
-                 {network} of this host, and is listed as {short_id}: rename one of the two containers",
+                 {network} of this host, and is listed as {short_id}",
                 container.name,
-            ));
+            );
+            plan.conflicts.push(ConflictKind::ContainerName.with(evidence, "rename one of the two containers"));
             short_id
         }
     };

@@ -17,7 +17,7 @@ use pontoon_rules::containers::table::Event;
 use pontoon_rules::dataplane::gateway::DOCKER_GATEWAY;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkPlan};
-use pontoon_rules::engine::{EngineStep, gateway_subnet, named_networks};
+use pontoon_rules::engine::{Conflict, ConflictKind, EngineStep, gateway_subnet, named_networks};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::command::{Command, PlaceEndpoint};
 use pontoon_store::model::container::Health;
@@ -94,6 +94,7 @@ pub(crate) async fn run(sync: EngineSync) {
             sync.facts.set_version("");
             sync.member.table().record_network(NetworkEvent::CopyAnswered(None)).await;
             sync.member.warnings.set(Code::ContainerUnconnected, []);
+            publish_conflicts(&sync.member, &[]);
             sync.member.reconciler.mark(Mark::Host);
             let needs_no_docker = member.containers.has_runtime.initialized() && is_missing(&sync.socket);
             sync.task.end(if needs_no_docker { Ok(()) } else { Err(error) });
@@ -217,10 +218,11 @@ impl Passes<'_> {
             let newest = newest_network(&sync.member);
             let observed = self.scans.borrow().observed.clone();
 
-            let mut problems =
-                Vec::from_iter(ensure_bridge(sync, self.engine, &observed.seen, &mut bridge_attempts).await);
+            let missing_bridge = ensure_bridge(sync, self.engine, &observed.seen, &mut bridge_attempts).await;
             networks::update_rows(sync, self.engine, &observed.seen).await;
-            problems.extend(self.settle().await?);
+            // The plan's conflicts come first: the status tells by the last problem whether there are others.
+            let mut problems = self.settle().await?;
+            problems.extend(missing_bridge);
             unfinished.resume(sync, self.engine).await;
             let scan = self.scans.borrow().clone();
             self.suspects.settle(sync, self.engine, &scan, &mut unfinished).await;
@@ -303,21 +305,22 @@ impl Passes<'_> {
         Ok(problems)
     }
 
-    /// Returns the plan for the latest scan, and the start of the latest full scan.
+    /// Returns the plan for the latest scan, and the start of the latest full scan. Publishes the plan's conflicts.
     fn plan(&mut self) -> (NetworkPlan, Instant) {
         let Scan { observed, last_full, .. } = self.scans.borrow_and_update().clone();
         let member = &self.sync.member;
         let has_majority = member.store().live_leader().is_some() && !self.sync.facts.quorum.is_lost();
 
-        let planned = member.table().networks(|rows, context| {
+        let (planned, conflicts) = member.table().networks(|rows, context| {
             if !member.store().is_known_in(context.view) {
-                return NetworkPlan::default();
+                return (NetworkPlan::default(), Vec::new());
             }
 
-            let mut planned = rows.plan(context, &observed.seen, has_majority);
+            let (mut planned, conflicts) = rows.plan_with_conflicts(context, &observed.seen, has_majority);
             rows.hold_back(context, &observed.seen, |network| removal::is_unwanted(member, network), &mut planned);
-            planned
+            (planned, conflicts)
         });
+        publish_conflicts(member, &conflicts);
 
         self.withheld_until = planned.delay.map(|delay| Instant::now() + delay);
         (planned, last_full)
@@ -348,6 +351,14 @@ impl Passes<'_> {
         }
 
         has_executed
+    }
+}
+
+/// Replaces the warnings about conflicts between the engine and the cluster.
+fn publish_conflicts(member: &Member, conflicts: &[Conflict]) {
+    for kind in ConflictKind::ALL {
+        let of_kind = conflicts.iter().filter(|conflict| conflict.kind == kind);
+        member.warnings.set_notices(Code::of_conflict(kind), of_kind.map(|conflict| conflict.notice.clone()));
     }
 }
 

@@ -129,14 +129,14 @@ fn a_leftover_network_of_another_cluster_is_not_adopted() -> Result<()> {
         cluster.cli(0).run("network create web --subnet 10.7.0.0/24")?;
         appears(cluster, 0, "web")?;
         let cure = "docker network rm web";
-        problem(cluster, 1, &["network web", &id, "c1", cure])?;
+        problem(cluster, 1, "network_left_over", &["network web", &id, "c1", cure])?;
         ensure!(cluster.engine(1).docker("network inspect -f {{.Id}} web")? == left, "it was removed under c1");
         cluster.engine(1).refuses("start c1", &["pontoon"])?;
         // A restarted engine requests the subnets of its networks again. The daemon must still report the old network
         // as a problem.
         cluster.engine_mut(1).stop()?;
         cluster.engine_mut(1).start()?;
-        problem(cluster, 1, &["network web", &id, "c1", cure])?;
+        problem(cluster, 1, "network_left_over", &["network web", &id, "c1", cure])?;
         cluster.engine(1).docker("rm c1")?;
         wait_for("this cluster's network to be there", SOON, || {
             let now = cluster.engine(1).docker("network inspect -f {{.Id}} web")?;

@@ -21,14 +21,19 @@ fn listed(cluster: &Cluster, host: usize) -> Result<Vec<(String, String)>> {
     Ok(networks.iter().map(|view| (text(&view["network"]["id"]), text(&view["network"]["name"]))).collect())
 }
 
-/// Waits until the status reports a problem with these words.
-pub(super) fn problem(cluster: &Cluster, host: usize, words: &[&str]) -> Result<()> {
+/// Waits until the status reports a conflict with this code and these words.
+pub(super) fn problem(cluster: &Cluster, host: usize, code: &str, words: &[&str]) -> Result<()> {
     wait_for(&format!("status of h{} to tell of {words:?}", host + 1), SOON, || {
         let status = cluster.status(host)?;
         let tasks = status["tasks"].as_array().context("no tasks")?;
         let docker = tasks.iter().find(|task| task["name"] == "docker").context("no task docker")?;
         let error = docker["last_error"].as_str().unwrap_or_default();
         ensure!(words.iter().all(|word| error.contains(word)), "{docker}");
+
+        // The alerts of earlier releases need `sync_fails`.
+        let problems = status["problems"].as_array().context("no problems")?;
+        let has = |code: &str, cause: &str| problems.iter().any(|own| own["code"] == code && own["cause"] == cause);
+        ensure!(has(code, "") && has("sync_fails", code), "{problems:?}");
         Ok(())
     })
 }
@@ -208,7 +213,12 @@ fn a_container_of_a_removed_local_network_is_reported() -> Result<()> {
         cluster.cli(0).run("network create web")?;
         appears(cluster, 0, "web")?;
         let cure = ["network disconnect --force web c1", "network connect web c1"];
-        problem(cluster, 0, &["container c1", &format!("docker {}", cure[0]), &format!("docker {}", cure[1])])?;
+        problem(
+            cluster,
+            0,
+            "container_cut_off",
+            &["container c1", &format!("docker {}", cure[0]), &format!("docker {}", cure[1])],
+        )?;
         engine.refuses("start c1", &["not found"])?;
         for line in cure {
             engine.docker(line)?;
@@ -272,7 +282,27 @@ fn two_engines_that_make_one_name_at_once_end_with_one_network() -> Result<()> {
                 Ok(())
             })?;
         }
-        run_on(cluster, 0, "twin4", "c1", "")
+
+        // docs/known-issues.md: a start works again after the replacement of a copy with another subnet.
+        (0..2).try_for_each(|host| run_on(cluster, host, "twin4", &format!("c{host}"), ""))
+    })
+}
+
+/// docs/known-issues.md: before Docker 25, Compose and the daemon can create one name twice.
+#[test]
+fn a_second_network_with_one_name_goes_and_the_next_start_works_on_20_10_before_release() -> Result<()> {
+    on_engines(&[EngineKind::Debian; 2], |cluster| {
+        cluster.engine(0).docker(&format!("{CREATE} app"))?;
+        run_on(cluster, 0, "app", "c1", "")?;
+        appears(cluster, 1, "app")?;
+
+        // Without `CheckDuplicate`, the engine acts as in the race.
+        let twin = serde_json::json!({ "Name": "app", "Driver": "pontoon", "IPAM": { "Driver": "pontoon" } });
+        cluster.engine(1).api("POST /networks/create", &twin)?;
+        wait_for("one network", SOON * 3, || cluster.engine(1).docker("network inspect app"))?;
+
+        run_on(cluster, 1, "app", "c2", "")?;
+        super::reaches(cluster, 1, "c2", "c1")
     })
 }
 
@@ -283,7 +313,7 @@ fn a_local_network_of_the_same_name_is_reported_and_left_alone() -> Result<()> {
         let own = cluster.engine(1).docker("network inspect -f {{.Id}} web")?;
         cluster.cli(0).run("network create web")?;
         appears(cluster, 0, "web")?;
-        problem(cluster, 1, &["web", "does not belong to the cluster", "remove one of the two"])?;
+        problem(cluster, 1, "network_name_taken", &["web", "does not belong to the cluster", "remove one of the two"])?;
         ensure!(cluster.engine(1).docker("network inspect -f {{.Id}} web")? == own);
         cluster.engine(1).docker("network rm web")?;
         appears(cluster, 1, "web")

@@ -21,6 +21,8 @@ use crate::upgrade::{OLD, daemons, replace};
 const HANDLES: &str = "240.0.0.0/4";
 /// Age of a snapshot at its return. The cluster forgets an unused pool within half a minute.
 const SNAPSHOT_AGE: Duration = Duration::from_secs(40);
+/// Time from a network to its first container. A removed copy waits 20 s for that container.
+const SLOW_DEPLOYMENT: Duration = Duration::from_secs(22);
 
 /// Returns the subnet that a host's engine has for a network.
 fn pool(cluster: &Cluster, host: usize, network: &str) -> Result<String> {
@@ -75,7 +77,7 @@ fn a_false_pool_starts_containers_after_a_recovery_also_if_another_network_has_i
         starts_again(cluster, 0)?;
 
         // The cure of the warning frees the subnet.
-        problem(cluster, 0, &["cannot get network other", "docker compose down and up"])?;
+        problem(cluster, 0, "subnet_kept", &["cannot get network other", "docker compose down and up"])?;
         deploy_again(cluster, 0, "app")?;
         appears(cluster, 0, "other")
     })
@@ -111,9 +113,9 @@ fn starts_after_the_loss_of_the_table(init: &str, range: &str) -> Result<()> {
     })
 }
 
-/// docs/known-issues.md: the replacement can fail a deployment that creates its containers late.
+/// Compose keeps the id of its network while it pulls, builds or waits.
 #[test]
-fn a_slow_deployment_continues_on_the_replaced_copy_before_release() -> Result<()> {
+fn a_slow_deployment_keeps_its_copy_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         deploy_on_both(cluster, "app", &json!([]))?;
         let engine = cluster.engine(1);
@@ -122,10 +124,15 @@ fn a_slow_deployment_continues_on_the_replaced_copy_before_release() -> Result<(
 
         let labels = json!({ "com.docker.compose.project": "p" });
         let network = json!({ "Name": "app", "Driver": "pontoon", "IPAM": { "Driver": "pontoon" }, "Labels": labels });
-        engine.api("POST /networks/create", &network)?;
-        wait_for("the real subnet", SOON * 6, || has_pool_in(cluster, "app", "10.0.0.0/24"))?;
+        let created = engine.api("POST /networks/create", &network)?;
+        ensure!(pool(cluster, 1, "app")? != "10.0.0.0/24", "the engine has the real subnet");
 
-        run_on(cluster, 1, "app", "app1", "")?;
+        // A further network proves a pass of the sync loop after the wait.
+        elapse(SLOW_DEPLOYMENT);
+        cluster.cli(0).run("network create later")?;
+        appears(cluster, 1, "later")?;
+
+        run_on(cluster, 1, created["Id"].as_str().context("no id")?, "app1", "")?;
         reaches(cluster, 1, "app1", "app0")
     })
 }

@@ -7,6 +7,7 @@ use pontoon_proto::v1::Problem;
 
 use super::doctor::{Check, Finding};
 use crate::cluster::notice::Notice;
+use crate::engine::ConflictKind;
 
 /// Maximum number of warnings of one kind in a status. Further warnings are only counted.
 pub const MAX_OF_KIND: usize = 20;
@@ -117,6 +118,12 @@ codes! {
     CniChain = "cni_chain": "A chained CNI plugin cannot work",
     NameHidden = "name_hidden": "A hosts file of nerdctl hides a name",
     EgressRule = "egress_rule": "An egress rule does not open what it names",
+    NetworkNameTaken = "network_name_taken": "A local network blocks one of the cluster",
+    SubnetKept = "subnet_kept": "Docker keeps a subnet for another network",
+    EngineNeedsIpv4 = "engine_needs_ipv4": "Docker is too old for a network without IPv4",
+    NetworkLeftOver = "network_left_over": "A network outside the cluster still has containers",
+    ContainerCutOff = "container_cut_off": "A stopped container refers to a removed network",
+    ContainerNameTaken = "container_name_taken": "Two containers of one host have the same name",
 }
 
 impl Code {
@@ -135,6 +142,19 @@ impl Code {
                 &[Self::StoreStopped, Self::DiskFull, Self::NoLeader, Self::ReplicaStalled]
             }
             _ => &[],
+        }
+    }
+
+    /// Returns the kind of warning for a conflict between Docker and the cluster.
+    #[doc(hidden)]
+    pub fn of_conflict(kind: ConflictKind) -> Self {
+        match kind {
+            ConflictKind::NetworkName => Self::NetworkNameTaken,
+            ConflictKind::SubnetKept => Self::SubnetKept,
+            ConflictKind::NeedsIpv4 => Self::EngineNeedsIpv4,
+            ConflictKind::LeftOver => Self::NetworkLeftOver,
+            ConflictKind::CutOff => Self::ContainerCutOff,
+            ConflictKind::ContainerName => Self::ContainerNameTaken,
         }
     }
 
@@ -226,10 +246,23 @@ pub fn link_causes(problems: &mut [Problem]) {
 
         let is_present =
             |cause: &&Code| problems.iter().any(|other| other.node == problem.node && other.code == cause.name());
-        if let Some(cause) = code.causes().iter().find(is_present) {
+        let cause = code.causes().iter().find(is_present).copied().or_else(|| repeated_conflict(problem, problems));
+        if let Some(cause) = cause {
             cause.name().clone_into(&mut problems[index].cause);
         }
     }
+}
+
+/// Returns the conflict behind a `sync_fails` that only repeats conflicts, for the alerts of earlier releases. The sync
+/// loop lists its other failures last, and they must stay visible.
+fn repeated_conflict(problem: &Problem, all: &[Problem]) -> Option<Code> {
+    if problem.code != Code::SyncFails.name() {
+        return None;
+    }
+
+    let is_last = |other: &&Problem| other.node == problem.node && problem.evidence.ends_with(&other.cure);
+    let mut codes = ConflictKind::ALL.into_iter().map(Code::of_conflict);
+    codes.find(|code| all.iter().filter(is_last).any(|other| other.code == code.name()))
 }
 
 /// Sets the cause of the broken paths of other nodes that this node has found too, from its own end.
@@ -248,6 +281,17 @@ mod tests {
     use crate::containers::ineffective::idle_label_notices;
     use crate::containers::labels::keys::ALLOW_ROUTERS;
     use crate::tests::small_state;
+
+    #[test]
+    fn a_conflict_hides_no_other_failure_of_the_sync() {
+        for (evidence, cause) in [("taken: remove it", "network_name_taken"), ("taken: remove it; cannot report", "")] {
+            let warnings = [Code::SyncFails.of_error(evidence), Code::NetworkNameTaken.with("taken", "remove it")];
+            let mut problems = warnings.map(Problem::from);
+
+            link_causes(&mut problems);
+            assert_eq!(problems.map(|problem| problem.cause), [cause, ""]);
+        }
+    }
 
     #[test]
     fn a_broken_path_shows_from_one_end_only() {

@@ -2,7 +2,7 @@
 
 use pontoon_proto::ShellCommand;
 
-use super::{EnginePlan, EngineStep, EngineView};
+use super::{ConflictKind, EngineStep, EngineView, Planning};
 use crate::containers::seen::{SeenAttachment, SeenContainer, SeenNetwork};
 
 impl EngineView<'_> {
@@ -10,7 +10,7 @@ impl EngineView<'_> {
     /// only stopped containers use. The daemon creates the network again under another id, but the containers refer to
     /// the old id and cannot start. If the old network belonged to the cluster, the containers are reconnected.
     /// Otherwise the plan reports a problem.
-    pub(super) fn plan_cut_off(&self, plan: &mut EnginePlan) {
+    pub(super) fn plan_cut_off(&self, plan: &mut Planning) {
         for container in self.seen.containers.iter().filter(|container| container.stopped) {
             for attachment in &container.attachments {
                 if let Some(net) = self.recreated_network(attachment) {
@@ -38,7 +38,7 @@ impl EngineView<'_> {
 
     fn plan_reconnect(
         &self,
-        plan: &mut EnginePlan,
+        plan: &mut Planning,
         container: &SeenContainer,
         attachment: &SeenAttachment,
         net: &SeenNetwork,
@@ -54,11 +54,14 @@ impl EngineView<'_> {
 
         let disconnect = ShellCommand::new("docker network disconnect --force").arg(&net.name).arg(&container.name);
         let connect = ShellCommand::new("docker network connect").arg(&net.name).arg(&container.name);
-        plan.problems.push(format!(
-            "container {} cannot start: its network {} was removed, and a network of the cluster now has the same \
-             name: connect the container to the new network ({disconnect}; {connect}, with its --ip and --alias), \
-             or remove the container",
+        let evidence = format!(
+            "container {} cannot start: its network {} was removed, and a network of the cluster now has the same name",
             container.name, net.name
-        ));
+        );
+        let cure = format!(
+            "connect the container to the new network ({disconnect}; {connect}, with its --ip and --alias), or remove \
+             the container"
+        );
+        plan.conflicts.push(ConflictKind::CutOff.with(evidence, cure));
     }
 }

@@ -21,7 +21,7 @@ pub(super) const ORPHAN_GRACE: Duration = Duration::from_secs(20);
 /// Maximum time from the creation of an endpoint to the start of its container: publishing a thousand ports takes most
 /// of a minute.
 const START_GRACE: Duration = Duration::from_secs(120);
-/// Time before an unused copy with a false pool is replaced. A deployment creates its containers sooner.
+/// Time before an unused copy with a false pool is replaced. The plan spares a copy until Compose's first container.
 const REPLACEMENT_GRACE: Duration = Duration::from_secs(5);
 
 /// The orphans of an engine.

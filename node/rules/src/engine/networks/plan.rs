@@ -12,7 +12,10 @@ use super::row::{Vacancy, age};
 use super::{NetworkContext, NetworkTable, PoolSource};
 use crate::cluster::notice::Notice;
 use crate::containers::seen::{SeenEngine, SeenNetwork};
-use crate::engine::{EnginePlan, EngineStep, Orphan, absence, is_of_older_compose, plan, withheld};
+use crate::engine::{
+    Conflict, ConflictKind, EnginePlan, EngineStep, Orphan, absence, is_of_compose, is_of_older_compose,
+    plan_with_conflicts, withheld,
+};
 
 /// Result of a comparison between an engine, its rows and the cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -28,13 +31,23 @@ pub struct NetworkPlan {
 impl NetworkTable {
     /// Plans the steps of the sync loop. `has_majority`: the log answers.
     pub fn plan(&self, context: NetworkContext<'_>, seen: &SeenEngine, has_majority: bool) -> NetworkPlan {
+        self.plan_with_conflicts(context, seen, has_majority).0
+    }
+
+    /// Returns the [`Self::plan`], and its problems with their kinds.
+    pub fn plan_with_conflicts(
+        &self,
+        context: NetworkContext<'_>,
+        seen: &SeenEngine,
+        has_majority: bool,
+    ) -> (NetworkPlan, Vec<Conflict>) {
         let (drafted, drafts): (Vec<&String>, Vec<DraftNetwork>) =
             seen.networks.iter().filter_map(|listed| Some((&listed.id, self.draft(context, listed)?))).unzip();
         // A draft that the table refuses must not block the others.
         let draft = drafts.into_iter().min_by_key(|draft| context.view.check_draft(draft).is_err());
 
         let seen = self.corrected(context, seen, &drafted);
-        let mut due = plan(context.view, context.me, &seen);
+        let (mut due, mut conflicts) = plan_with_conflicts(context.view, context.me, &seen);
         self.plan_replacements(context, &seen, has_majority, &mut due.orphans);
         self.plan_successions(context, &seen, &mut due);
 
@@ -60,7 +73,8 @@ impl NetworkTable {
                 let is_due = delay.is_none() && problem.is_none() && !self.has_refused(context.view, network.id);
 
                 delays.extend(delay);
-                due.problems.extend(problem);
+                due.problems.extend(problem.iter().map(Conflict::text));
+                conflicts.extend(problem);
                 is_due
             }
             EngineStep::Report(copy) if context.view.networks[&copy.network].draft => true,
@@ -70,7 +84,7 @@ impl NetworkTable {
             _ => true,
         });
 
-        NetworkPlan { due, delay: delays.into_iter().min(), draft }
+        (NetworkPlan { due, delay: delays.into_iter().min(), draft }, conflicts)
     }
 
     /// Returns the engine's list without the removed networks and the next drafts, and with the marks of a copy on the
@@ -129,13 +143,21 @@ impl NetworkTable {
         for network in networks.filter(has_false_copy) {
             let copy = &context.view.engine_networks[&(network, context.me)];
             let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
+            let is_unused = attachments.all(|attachment| attachment.network != copy.id);
 
-            if has_majority && attachments.all(|attachment| attachment.network != copy.id) {
+            if has_majority && is_unused && !self.awaits_deployment(context, copy) {
                 orphans.insert(Orphan::Lost(network));
             } else {
                 orphans.remove(&Orphan::Lost(network));
             }
         }
+    }
+
+    /// Returns whether Compose has created a copy, and no container there yet. Compose keeps the id of the copy, and can
+    /// create its first container at any later time.
+    fn awaits_deployment(&self, context: NetworkContext<'_>, copy: &EngineNetwork) -> bool {
+        is_of_compose(&context.view.networks[&copy.network])
+            && self.rows.get(&copy.id).is_some_and(|row| row.unused_since.is_some())
     }
 
     /// Ends each lost draft whose name the engine has given to a new network. That network becomes the next draft.
@@ -163,17 +185,20 @@ impl NetworkTable {
 
     /// Returns the problem if the engine keeps a subnet of a missing network for another network of the cluster. The name
     /// decides, because after a recovery the view gets the other network's copy only later.
-    fn blocked_subnet(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<String> {
+    fn blocked_subnet(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<Conflict> {
         let is_other = |name: &str| name != network.name && context.view.network_named(name).is_some();
 
         network.subnets.iter().find_map(|subnet| {
             let mut with_pool = seen.networks.iter().filter(|listed| self.is_pool_of(&listed.id, subnet.cidr));
             let other = &with_pool.find(|listed| is_other(&listed.name))?.name;
-            Some(format!(
-                "the engine cannot get network {}, because it keeps the subnet {} for network {other}: run docker compose \
-                 down and up for {other} on this host",
+            let evidence = format!(
+                "the engine cannot get network {}, because it keeps the subnet {} for network {other}",
                 network.name, subnet.cidr
-            ))
+            );
+            Some(
+                ConflictKind::SubnetKept
+                    .with(evidence, format!("run docker compose down and up for {other} on this host")),
+            )
         })
     }
 
