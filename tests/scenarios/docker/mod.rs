@@ -27,6 +27,7 @@ mod single;
 mod site;
 mod sync;
 mod takeover;
+mod workarounds;
 mod written;
 
 use std::fmt::Display;

@@ -241,6 +241,14 @@ fn docker_keeps_its_rules_under_foreign_priorities_and_older_rules() -> Result<(
         let open = start(cluster.engine(0), "open", "--net open", "")?;
         let api = start(cluster.engine(0), "api", "--net shop", RULES)?;
 
+        // docs/known-issues.md advises these places for a rule that sets priorities.
+        for place in ["prerouting priority mangle", "forward priority 0", "postrouting priority 0"] {
+            let chain = format!("chain classes {{ type filter hook {place}; meta priority set \"1:10\"; }}");
+            cluster.hosts()[0].netns.run("nft", &[&format!("table inet classes {{ {chain}; }}")])?;
+            is_confined(far, &api).context(place)?;
+            cluster.hosts()[0].netns.run("nft", &["delete table inet classes"])?;
+        }
+
         let chain = "chain early { type filter hook prerouting priority -300; meta priority set \"a001:10\"; }";
         cluster.hosts()[0].netns.run("nft", &[&format!("table inet shaping {{ {chain}; }}")])?;
         let why = cluster.cli(0).command(&format!("why open {}:443", public(3, false)))?.output()?;

@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cli, Cluster, Disk, Options, program, run_with};
-use pontoon_tests::wait_for;
+use pontoon_tests::{wait_closely, wait_for};
 
 use super::{MB, SOON, warns};
 use crate::services::{items, mentions, shows};
@@ -86,6 +87,34 @@ fn a_node_that_cannot_record_its_departure_stays_with_its_containers() -> Result
         disk.empty()?;
         cluster.cli(1).run("leave --force")?;
         cluster.cli(0).refuses("node inspect h2", "NODE_NOT_FOUND", &[]).map(drop)
+    })
+}
+
+/// docs/known-issues.md: after such a failure, only a look at the object tells whether the command has had its effect.
+#[test]
+fn a_disk_that_fills_during_commands_leaves_each_object_whole_or_missing_before_release() -> Result<()> {
+    with_disk(1, |cluster, disk| {
+        cluster.form()?;
+        let cli = cluster.cli(1);
+
+        let failed = thread::scope(|scope| {
+            let filling = scope.spawn(|| disk.leave(0));
+            let mut numbers = 0..;
+            let failed = wait_closely("a failed command", SOON * 3, || {
+                let name = format!("n{}", numbers.next().unwrap_or_default());
+                ensure!(!cli.command(&format!("network create {name}"))?.output()?.status.success(), "{name} exists");
+                Ok(name)
+            });
+            filling.join().ok().context("the filler panicked")?.and(failed)
+        })?;
+
+        disk.empty()?;
+        let listed = wait_for("the list", SOON * 3, || cli.run("network ls"))?;
+        if items(&listed["networks"]).all(|row| !mentions(row, &[&format!("{failed:?}")])) {
+            wait_for("the repetition", SOON, || cli.run(&format!("network create {failed}")))?;
+        }
+        cluster.wait_same_state()?;
+        cluster.attached(1, "c1", &failed).map(drop)
     })
 }
 

@@ -170,6 +170,9 @@ fn a_host_boots_with_its_containers_while_the_voter_is_dead_before_release() -> 
         run_server(cluster.engine(0), "db", "--restart always")?;
         run_server(cluster.podman(1), "web", "--restart always -p 8080:80")?;
         lose_the_voter(cluster)?;
+
+        // docs/known-issues.md: only a network from before the outage takes new containers.
+        cluster.podman(1).refuses("network create -d pontoon new", &["majority"])?;
         run_server(cluster.podman(1), "late", "--restart always")?;
 
         let inspect = "inspect --format {{.NetworkSettings.Networks.app.IPAddress}} web late";

@@ -278,7 +278,10 @@ fn no_wish_is_dropped(cluster: &Cluster) -> Result<()> {
     podman.docker("network update --dns-add 192.0.2.1 full")?;
     podman.refuses(&format!("run --rm --net full {IMAGE} true"), &["--dns-drop"])?;
     podman.docker("network update --dns-drop 192.0.2.1 full")?;
-    podman.docker(&format!("run --rm --net full {IMAGE} true"))?;
+
+    // docs/known-issues.md: a container takes the server that its network refuses.
+    let servers = podman.docker(&format!("run --rm --net full --dns 192.0.2.1 {IMAGE} cat /etc/resolv.conf"))?;
+    ensure!(servers.contains("nameserver 192.0.2.1"), "{servers}");
     lists(cluster, &["full"])?;
     is_quiet(cluster)
 }

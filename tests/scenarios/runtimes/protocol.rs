@@ -89,6 +89,12 @@ fn each_version_follows_the_specification_before_release() -> Result<()> {
         // Another engine may own a living container that the list lacks.
         let call = with_key(&plain, "cniVersion", "1.1.0");
         call.add()?;
+
+        // docs/known-issues.md: a second ADD replaces the interface, and so does the advised DEL with an ADD.
+        call.add()?;
+        call.run("DEL")?;
+        call.add()?;
+        peer.iter().try_for_each(|address| web.netns.reaches(*address, 1))?;
         web.netns.remove()?;
         with_key(&call, "cni.dev/valid-attachments", Value::Null).run("GC")?;
         lists(cluster, &["db"])?;
