@@ -131,9 +131,9 @@ impl<K: Kernel> PassState<K> {
         self.marks.extend(self.sweep.advance(&self.inputs));
     }
 
-    /// Returns the number of slices in a round of the periodic check.
+    /// Returns the number of slices in one interval of the periodic check.
     pub(super) fn slices(&self) -> usize {
-        Sweep::slices(&self.inputs)
+        Sweep::slices_per_interval(&self.inputs)
     }
 
     /// Makes a pass, and reports the result to the task board. With `is_requested`, a client waits for the pass.

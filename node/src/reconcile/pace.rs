@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pontoon_store::rt::{Instant, now};
 
-/// Time in which the periodic check covers every scope.
+/// Interval of the periodic check. On a host with few containers, the check covers every scope in this time.
 const PASS_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Minimum delay after an event to collect further events.
@@ -59,7 +59,7 @@ impl PassTimer {
     /// - `took`: duration of the pass.
     /// - `has_failed`: the kernel could not be read.
     /// - `next_retry`: time of the next retry of a failed step.
-    /// - `slices`: number of slices in a round of the periodic check.
+    /// - `slices`: number of slices of the periodic check in [`PASS_INTERVAL`].
     pub(super) fn schedule_after_pass(
         &mut self,
         took: Duration,

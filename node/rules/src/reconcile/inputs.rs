@@ -248,8 +248,8 @@ impl Inputs {
     }
 
     /// Returns the endpoints that have a sandbox on this host.
-    fn placed(&self) -> Vec<EndpointId> {
-        self.endpoints.values().filter(|endpoint| endpoint.sandbox().is_some()).map(|endpoint| endpoint.id).collect()
+    fn placed(&self) -> impl Iterator<Item = EndpointId> {
+        self.endpoints.values().filter(|endpoint| endpoint.sandbox().is_some()).map(|endpoint| endpoint.id)
     }
 
     /// Derives the objects of the host and of the selected scopes. Of the extent, sets only the clients.

@@ -9,7 +9,7 @@
 //!   a delay, not an error.
 //! - Scopes that a planned step affects. For example, a new VXLAN device needs the entries of all its endpoints.
 //! - Scopes with a failed step.
-//! - The next slice of the periodic check, which covers every scope in 30 seconds.
+//! - The next slice of the periodic check, which covers the host and up to 96 containers in 30 seconds.
 //!
 //! The same functions derive, observe and plan the objects of any selection. A full pass selects all scopes.
 

@@ -265,6 +265,20 @@ fn the_periodic_check_takes_32_containers_at_a_time() {
 }
 
 #[test]
+fn an_interval_of_the_periodic_check_has_the_host_and_at_most_96_containers() {
+    for containers in [97, 239] {
+        let inputs = inputs(&crowd(containers), false);
+        let mut sweep = Sweep::default();
+        let slices = Vec::from_iter((0..20).map(|_| sweep.advance(&inputs)));
+
+        for interval in slices.windows(Sweep::slices_per_interval(&inputs)).map(<[_]>::concat) {
+            assert!(interval.contains(&Mark::Host));
+            assert!(interval.iter().filter(|mark| matches!(mark, Mark::Endpoint(_))).count() <= 96);
+        }
+    }
+}
+
+#[test]
 fn a_step_marks_its_dependent_objects_and_the_scopes_for_a_retry() {
     let steps = plan(&want(&encryption::encrypted(None)), &Observed::default());
     let network = Mark::Network(Vni::new(65_537).unwrap());

@@ -15,7 +15,7 @@ const SIZES: [usize; 2] = [30, 300];
 const RUNS: usize = 21;
 /// Time after a command, in which the daemon handles the kernel's and the engine's events.
 const CALM: Duration = Duration::from_millis(500);
-/// Duration of the idle measurements, in seconds: one round of the periodic check.
+/// Duration of the idle measurements, in seconds: one interval of the periodic check.
 const PERIOD: u32 = 30;
 
 /// Origin of the containers.
