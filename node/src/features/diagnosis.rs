@@ -72,13 +72,22 @@ impl Feature for Diagnosis {
         let runs = |id: &NodeId| reach.place.leader.is_some() && !reach.outages.contains_key(id);
         let silent = member.paths().plain.unreached().into_iter().filter(runs).collect();
 
-        // The sync with Docker reports a missing bridge.
-        let gateway = docker_gateway(reach.place.state, member.node()).filter(|way| !way.link.is_empty());
-        let closed = gateway.and_then(|way| doctor::broken_gateway(&way).or_else(|| doctor::unforwarded_gateway(&way)));
         found(Code::BrokenPath, unreached(member, &reach.place, &silent))
-            .chain(found(Code::HostSetup, closed))
+            .chain(found(Code::HostSetup, closed_gateway(reach.place.state, member.node())))
             .collect()
     }
+}
+
+/// Returns the reason why the containers on `docker_gwbridge` get no packets. Each node asks every two seconds, so only
+/// a broken way is worth a read of the host's tables.
+fn closed_gateway(state: &State, me: NodeId) -> Option<Finding> {
+    if !doctor::needs_docker_gateway(state, me) || kernel::ways::reaches_docker_gateway() {
+        return None;
+    }
+
+    // The sync with Docker reports a missing bridge.
+    let way = kernel::ways::to_docker_gateway().filter(|way| !way.link.is_empty())?;
+    doctor::broken_gateway(&way).or_else(|| doctor::unforwarded_gateway(&way))
 }
 
 /// Returns the way to the containers on `docker_gwbridge`, if they need the bridge.

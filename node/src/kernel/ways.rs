@@ -14,6 +14,7 @@ use pontoon_store::model::id::Mac;
 use pontoon_store::model::port::Protocol;
 
 use super::address::{self, SeenAddress, SeenRoute, family_of};
+use super::error::Refusal;
 use super::link::{self, Link};
 use super::socket::Netlink;
 use super::{neighbour, sysctl};
@@ -24,6 +25,8 @@ const MAX_ENTRIES: usize = 16_384;
 const MAX_ROUTES: usize = 16;
 /// Number of the first container's address in the subnet of a bridge.
 const FIRST_CONTAINER: u32 = 2;
+/// The packet with which the host tests its way to a container.
+const TO_CONTAINER: Selectors<'_> = Selectors { arrival: None, protocol: Some(Protocol::Tcp) };
 
 /// Properties of a packet by which routing rules select a table.
 #[derive(Debug, Clone, Copy)]
@@ -66,7 +69,7 @@ impl Routing {
 
     /// Returns the way to an address.
     pub(super) fn way(&mut self, to: IpAddr, selectors: Selectors<'_>) -> Way {
-        let taken = self.lookup(to, selectors);
+        let taken = lookup(&mut self.netlink, to, selectors);
         let mut way = Way {
             address: to.to_string(),
             taken: self.link(taken).map(|link| link.name).unwrap_or_default(),
@@ -99,32 +102,6 @@ impl Routing {
         link::at(&mut self.netlink, index?).ok()?
     }
 
-    /// Returns the outgoing interface: `ip route get ADDRESS from SOURCE iif NAME ipproto N`. `None`: the kernel refuses.
-    fn lookup(&mut self, to: IpAddr, selectors: Selectors<'_>) -> Option<u32> {
-        let mut request = RouteMessage::default();
-        request.header.address_family = family_of(to);
-        request.header.destination_prefix_length = IpNet::from(to).prefix_len();
-        request.attributes.push(RouteAttribute::Destination(to.into()));
-        let protocol = match selectors.protocol {
-            Some(Protocol::Tcp) => libc::IPPROTO_TCP,
-            Some(Protocol::Udp) => libc::IPPROTO_UDP,
-            None if to.is_ipv4() => libc::IPPROTO_ICMP,
-            None => libc::IPPROTO_ICMPV6,
-        };
-        request.attributes.push(RouteAttribute::IpProto(protocol as u8));
-
-        if let Some((source, incoming)) = selectors.arrival
-            && let Ok(index) = if_nametoindex(incoming)
-        {
-            request.header.source_prefix_length = IpNet::from(source).prefix_len();
-            request.attributes.extend([RouteAttribute::Source(source.into()), RouteAttribute::Iif(index)]);
-        }
-
-        let NewRoute(route) = self.netlink.get(GetRoute(request)).ok()?? else { return None };
-        let outgoing = |attribute: &_| if let RouteAttribute::Oif(index) = attribute { Some(*index) } else { None };
-        route.attributes.iter().find_map(outgoing).filter(|_| refusal(route.header.kind).is_none())
-    }
-
     fn describe(&mut self, route: &SeenRoute, refusal: &str, to: IpAddr) -> CoveringRoute {
         let link = self.link(route.index).filter(|_| refusal.is_empty());
         let hop = route.gateway.unwrap_or(to);
@@ -148,6 +125,32 @@ impl Routing {
             static_mac: static_mac.map(|mac| mac.to_string()).unwrap_or_default(),
         }
     }
+}
+
+/// Returns the outgoing interface: `ip route get ADDRESS from SOURCE iif NAME ipproto N`. `None`: the kernel refuses.
+fn lookup(netlink: &mut Netlink, to: IpAddr, selectors: Selectors<'_>) -> Option<u32> {
+    let mut request = RouteMessage::default();
+    request.header.address_family = family_of(to);
+    request.header.destination_prefix_length = IpNet::from(to).prefix_len();
+    request.attributes.push(RouteAttribute::Destination(to.into()));
+    let protocol = match selectors.protocol {
+        Some(Protocol::Tcp) => libc::IPPROTO_TCP,
+        Some(Protocol::Udp) => libc::IPPROTO_UDP,
+        None if to.is_ipv4() => libc::IPPROTO_ICMP,
+        None => libc::IPPROTO_ICMPV6,
+    };
+    request.attributes.push(RouteAttribute::IpProto(protocol as u8));
+
+    if let Some((source, incoming)) = selectors.arrival
+        && let Ok(index) = if_nametoindex(incoming)
+    {
+        request.header.source_prefix_length = IpNet::from(source).prefix_len();
+        request.attributes.extend([RouteAttribute::Source(source.into()), RouteAttribute::Iif(index)]);
+    }
+
+    let NewRoute(route) = netlink.get(GetRoute(request)).ok()?? else { return None };
+    let outgoing = |attribute: &_| if let RouteAttribute::Oif(index) = attribute { Some(*index) } else { None };
+    route.attributes.iter().find_map(outgoing).filter(|_| refusal(route.header.kind).is_none())
 }
 
 /// Returns the word of `ip route` for a kind of route that refuses packets.
@@ -183,9 +186,27 @@ pub(crate) fn to_docker_gateway() -> Option<Way> {
     let mut netlink = Netlink::open().ok()?;
     let Some(bridge) = link::find(&mut netlink, DOCKER_GATEWAY).ok()? else { return Some(Way::default()) };
 
-    let addresses = address::list_on(&mut netlink, bridge.index).ok()?;
-    match addresses.iter().find(|own| own.address.addr().is_ipv4()) {
-        Some(own) => to(host_of(own.address, FIRST_CONTAINER)?, Some(Protocol::Tcp)),
+    match ipv4_address(&mut netlink, &bridge).ok()? {
+        Some(own) => to(host_of(own, FIRST_CONTAINER)?, TO_CONTAINER.protocol),
         None => Some(Way { link: bridge.name, ..Way::default() }),
     }
+}
+
+/// Returns whether `docker_gwbridge` is up, gets the packets for its containers, and the host forwards. Unlike
+/// [`to_docker_gateway`], the function lists no table, and so costs the same beside any number of containers.
+pub(crate) fn reaches_docker_gateway() -> bool {
+    let is_taken = || {
+        let mut netlink = Netlink::open().ok()?;
+        let bridge = link::find(&mut netlink, DOCKER_GATEWAY).ok()?.filter(|bridge| bridge.up)?;
+        let container = host_of(ipv4_address(&mut netlink, &bridge).ok()??, FIRST_CONTAINER)?;
+
+        Some(lookup(&mut netlink, container, TO_CONTAINER)? == bridge.index)
+    };
+    is_taken() == Some(true) && matches!(sysctl::forwarding4(), Ok(true))
+}
+
+/// Returns the first IPv4 address of a link.
+fn ipv4_address(netlink: &mut Netlink, link: &Link) -> Result<Option<IpNet>, Refusal> {
+    let addresses = address::list_on(netlink, link.index)?;
+    Ok(addresses.into_iter().map(|own| own.address).find(|own| own.addr().is_ipv4()))
 }
