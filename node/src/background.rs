@@ -13,7 +13,7 @@ use pontoon_rules::features::encryption::may_have_missed_a_switch;
 use pontoon_store::Store;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::model::state::State;
+use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::rt::{spawn, wall_clock};
 
 use crate::daemon::Daemon;
@@ -23,6 +23,7 @@ use crate::kernel::{DirectKernel, DirectLinux, HostKernel, KernelError, Linux};
 use crate::member::containers::creation::TableCreation;
 use crate::member::containers::ipv6::Ipv6Switches;
 use crate::member::containers::reporter::Reporter;
+use crate::member::containers::view::with_ended;
 use crate::member::containers::workloads::WorkloadWriter;
 use crate::member::containers::{Containers, announcer, sharing};
 use crate::member::endpoints::collector::Collector;
@@ -30,7 +31,7 @@ use crate::member::endpoints::local::LocalEndpoints;
 use crate::member::peers::{Peers, clock, hosts, lost, nat, path_mtu, probe};
 use crate::member::tasks::Tasks;
 use crate::member::{Background, CarriedState, Host, Member, RECOVERY_TIMEOUT, events, report};
-use crate::reconcile::StateSource;
+use crate::reconcile::{StatePosition, StateSource};
 use crate::{cni, docker, kernel, podman, reconcile, runtime};
 
 /// Source of the state for the reconcile loop.
@@ -89,9 +90,23 @@ impl StateSource for Source {
     }
 
     fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R {
+        self.with_changes(&mut StatePosition::default(), |state, ending, _| read(state, ending))
+    }
+
+    fn with_changes<R>(
+        &self,
+        position: &mut StatePosition,
+        read: impl FnOnce(&State, &BTreeSet<EndpointId>, Option<&[ObjectKey]>) -> R,
+    ) -> R {
         self.revision.store(self.containers.revision(), Ordering::Relaxed);
-        let (view, ended) = self.containers.view_with_ended(&self.store, &self.local_endpoints);
-        read(&view, &ended)
+
+        let mut changes = None;
+        let (view, ended) = with_ended(&self.local_endpoints, || {
+            let view;
+            (view, changes) = self.containers.view_since(&self.store, position);
+            view
+        });
+        read(&view, &ended, changes.as_deref())
     }
 }
 

@@ -3,6 +3,8 @@
 //!
 //! - `host`: the daemon, and a feature that records its calls
 //! - `life_cycle`: the starts and the stops of each engine
+//! - `view`: the changes that a reader of the view gets
 
 mod host;
 mod life_cycle;
+mod view;

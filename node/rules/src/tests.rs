@@ -21,6 +21,7 @@ mod pasted;
 mod ping;
 mod policy;
 mod relay;
+mod renewal;
 mod repairs;
 mod routes;
 mod runtimes;

@@ -13,7 +13,7 @@ use pontoon_rules::dataplane::object::{Key, Kind, Object, Place, Scope};
 use pontoon_rules::dataplane::observed::{HostFacts, Observed, SandboxState};
 use pontoon_rules::reconcile::diff::Step;
 use pontoon_rules::reconcile::drift::{drift, guards_host, shows_lapse};
-use pontoon_rules::reconcile::inputs::{Difference, Inputs, Plan, Sweep};
+use pontoon_rules::reconcile::inputs::{Difference, EarlierInputs, Inputs, Plan, Sweep};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -24,7 +24,7 @@ use tracing::{debug, info, warn};
 
 use super::lapse::Lapse;
 use super::retry::Retries;
-use super::{Answer, DataPlaneStatus, MAX_FAILURES, PassError, PassReport, StateSource, StepFailure};
+use super::{Answer, DataPlaneStatus, MAX_FAILURES, PassError, PassReport, StatePosition, StateSource, StepFailure};
 use crate::kernel::{Effect, Kernel, KernelError};
 
 /// State that passes share.
@@ -34,8 +34,10 @@ pub(super) struct PassState<K> {
     names: KernelNames,
     /// Inputs of the latest complete pass, even if some steps failed: failed steps have their own backoff.
     inputs: Inputs,
+    /// The state from which `inputs` were derived.
+    position: StatePosition,
     /// Inputs that have differed in the latest comparison. The pass that follows at once need not derive them again.
-    compared: Option<Inputs>,
+    compared: Option<Derived>,
     /// False before the first pass, and if the latest pass returned an error.
     pub(super) is_current: bool,
     /// Objects of `inputs` that no pass has created or found in place.
@@ -58,6 +60,13 @@ pub(super) struct PassState<K> {
     task: Task,
 }
 
+/// Inputs, and the state from which they were derived.
+#[derive(Debug)]
+struct Derived {
+    inputs: Inputs,
+    position: StatePosition,
+}
+
 /// Step that has failed in this pass, or that waits for the end of its backoff.
 struct FailedStep {
     step: Step,
@@ -70,6 +79,7 @@ impl<K: Kernel> PassState<K> {
             kernel,
             names,
             inputs: Inputs::default(),
+            position: StatePosition::default(),
             compared: None,
             is_current: false,
             unsettled: BTreeSet::new(),
@@ -100,11 +110,14 @@ impl<K: Kernel> PassState<K> {
             return Difference::None;
         }
 
-        let Some(inputs) = self.derive_inputs(source, me, &self.status.facts) else { return Difference::Objects };
-        let difference = inputs.change_since(&self.inputs);
+        let Some(derived) = self.derive_inputs(source, me, &self.status.facts) else { return Difference::Objects };
+        let difference = derived.inputs.change_since(&self.inputs);
         match difference {
-            Difference::None => self.set_reconciled(inputs.index()),
-            Difference::Objects => self.compared = Some(inputs),
+            Difference::None => {
+                self.set_reconciled(derived.inputs.index());
+                Derived { inputs: self.inputs, position: self.position } = derived;
+            }
+            Difference::Objects => self.compared = Some(derived),
             Difference::IdleRules => {}
         }
         difference
@@ -116,14 +129,18 @@ impl<K: Kernel> PassState<K> {
     }
 
     /// Returns the inputs of the current state; `None` while this node is not a member.
-    fn derive_inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Inputs> {
+    fn derive_inputs(&self, source: &impl StateSource, me: NodeId, facts: &HostFacts) -> Option<Derived> {
         let service_facts = source.service_facts();
         let paths = source.path_choices();
-        source.with_state(|state, ending| {
+        let mut position = self.position.clone();
+
+        let inputs = source.with_changes(&mut position, |state, ending, changes| {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
-            usable.then(|| Inputs::with_paths(state, me, &self.names, (facts, &service_facts), ending, &paths))
-        })
+            let earlier = changes.map(|changes| EarlierInputs { inputs: &self.inputs, changes });
+            usable.then(|| Inputs::after(earlier, state, me, &self.names, (facts, &service_facts), ending, &paths))
+        })?;
+        Some(Derived { inputs, position })
     }
 
     /// Marks the next slice of the periodic check.
@@ -180,9 +197,15 @@ impl<K: Kernel> PassState<K> {
         };
         facts.awaits_engine &= !source.has_engine_answered();
 
+        // A pass that lists the kernel's objects is the repair of everything, and so trusts no earlier inputs.
+        if marks.contains(&Mark::Listing) || marks.contains(&Mark::Everything) {
+            self.position = StatePosition::default();
+        }
+
         // The mark of the host can stand for a change that is newer than the comparison.
         let compared = compared.filter(|_| !is_host_marked && facts == self.status.facts);
-        let inputs = compared.or_else(|| self.derive_inputs(source, me, &facts)).ok_or(PassError::NoMember)?;
+        let derived = compared.or_else(|| self.derive_inputs(source, me, &facts));
+        let Derived { inputs, position } = derived.ok_or(PassError::NoMember)?;
         let plan = inputs.plan(&self.inputs, marks, |desired| self.kernel.observe(desired)).map_err(read_error)?;
         let switches = inputs.changed_ipv6_switches(&plan.observed);
         if !switches.is_empty() {
@@ -194,6 +217,7 @@ impl<K: Kernel> PassState<K> {
         self.status.facts = facts;
         *self.notices.lock() = inputs.notices();
         self.inputs = inputs;
+        self.position = position;
         self.is_current = true;
         Ok(Arc::new(report))
     }

@@ -38,7 +38,7 @@ use pontoon_store::model::encryption::Transport;
 use pontoon_store::model::id::{EndpointId, NodeId, Vni};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
-use pontoon_store::model::state::State;
+use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::{self, now, sleep, sleep_until, watch};
 use pontoon_store::tasks::Task;
@@ -102,6 +102,27 @@ pub trait StateSource: Send + Sync + 'static {
     /// Calls `read` with a consistent state and the ending endpoints. Ending endpoints lose their interfaces although
     /// the state still contains the endpoints.
     fn with_state<R>(&self, read: impl FnOnce(&State, &BTreeSet<EndpointId>) -> R) -> R;
+
+    /// Calls `read` like [`Self::with_state`], also with the objects that may have changed since `position`. Moves the
+    /// position to the present state. `None` for the changes is always correct.
+    #[doc(hidden)]
+    fn with_changes<R>(
+        &self,
+        _position: &mut StatePosition,
+        read: impl FnOnce(&State, &BTreeSet<EndpointId>, Option<&[ObjectKey]>) -> R,
+    ) -> R {
+        self.with_state(|state, ending| read(state, ending, None))
+    }
+}
+
+/// The state that a reader has got from a source. The default position is that of no state.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default)]
+pub struct StatePosition {
+    /// Index of the replica. `None`: the log cannot tell the changes since.
+    pub(crate) index: Option<LogIndex>,
+    /// Objects in which the state has differed from the replica.
+    pub(crate) overlaid: BTreeSet<ObjectKey>,
 }
 
 /// Status of the reconcile loop since the daemon started.

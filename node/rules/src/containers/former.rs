@@ -101,25 +101,27 @@ impl<'a> Successors<'a> {
 /// The serving containers of the engines on one network.
 struct Servers<'a> {
     state: &'a State,
-    by_name: BTreeMap<&'a str, Vec<&'a Endpoint>>,
+    /// Sorted by the lasting name. A map would allocate for each container, in each pass of the reconcile loop.
+    by_name: Vec<&'a Endpoint>,
 }
 
 impl<'a> Servers<'a> {
     fn new(state: &'a State, serving: &[&'a Endpoint]) -> Self {
-        let mut by_name = BTreeMap::<_, Vec<_>>::new();
-        for &endpoint in serving.iter().filter(|own| own.owner() == Owner::Engine && own.is_identified()) {
-            by_name.entry(lasting_name(&endpoint.name)).or_default().push(endpoint);
-        }
+        let mut by_name = serving.to_vec();
+        by_name.retain(|own| own.owner() == Owner::Engine && own.is_identified());
+        by_name.sort_by_cached_key(|&own| lasting_name(&own.name));
         Self { state, by_name }
     }
 
     fn named(&self, name: &str) -> &[&'a Endpoint] {
-        self.by_name.get(lasting_name(name)).map_or(&[], Vec::as_slice)
+        let name = lasting_name(name);
+        let rest = &self.by_name[self.by_name.partition_point(|own| lasting_name(&own.name) < name)..];
+        &rest[..rest.partition_point(|own| lasting_name(&own.name) == name)]
     }
 
     /// Returns the container that serves in place of one with the label `pontoon.single`.
     fn rival(&self, old: &Endpoint) -> Option<&'a Endpoint> {
-        single::rival_among(self.state, old, self.by_name.values().flatten().copied())
+        single::rival_among(self.state, old, self.by_name.iter().copied())
     }
 
     /// Returns the successor of the containers with a name. A new namesake changes nothing, because each change resets

@@ -56,13 +56,20 @@ impl Egress {
     }
 }
 
-/// Returns the interfaces on a node's gateway bridge. Containers of the engine get no interface on a host that cannot
-/// forward IPv6: their connections would hang instead of falling back to IPv4.
+/// Returns the interfaces on a node's gateway bridge.
 pub(crate) fn interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egress> {
     let mtu = gateway_mtu(facts);
     let running = state.endpoints_of_node(node.id).filter(|endpoint| endpoint.is_up());
-    let mut interfaces: Vec<Egress> = running.filter_map(|endpoint| attached_interface(node, endpoint, mtu)).collect();
-    interfaces.extend(runtime_interfaces(state, node, facts));
+    let attached = running.filter_map(|endpoint| attached_interface(node, endpoint, mtu));
+
+    attached.chain(shared_interfaces(state, node, facts)).collect()
+}
+
+/// Returns the interfaces that serve all endpoints of a sandbox. Containers of the engine get no interface on a host
+/// that cannot forward IPv6: their connections would hang instead of falling back to IPv4.
+pub(crate) fn shared_interfaces(state: &State, node: &Node, facts: &HostFacts) -> Vec<Egress> {
+    let mtu = gateway_mtu(facts);
+    let mut interfaces = runtime_interfaces(state, node, facts);
 
     if facts.forwarding6 != Forwarding6::Off && !facts.gateway_taken {
         for endpoint in lacking_ipv6(state, node.id, facts) {
@@ -79,7 +86,7 @@ pub(crate) fn gateway_mtu(facts: &HostFacts) -> u32 {
 }
 
 /// Returns the interface of a container of `pontoon attach`.
-fn attached_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
+pub(crate) fn attached_interface(node: &Node, endpoint: &Endpoint, mtu: u32) -> Option<Egress> {
     let egress = endpoint.egress.as_ref()?;
     if node.egress_subnets.is_empty() {
         return None;

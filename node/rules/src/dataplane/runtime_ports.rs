@@ -123,9 +123,9 @@ impl PortBinding {
 
 impl RuntimePorts {
     /// Collects the ports of the interfaces on the gateway bridge.
-    pub(crate) fn of(interfaces: &[Egress]) -> Self {
+    pub(crate) fn of<'a>(interfaces: impl IntoIterator<Item = &'a Egress> + Clone) -> Self {
         let mut bindings = Vec::new();
-        for interface in interfaces {
+        for interface in interfaces.clone() {
             for ports in &interface.ports {
                 let container = interface.address_for(ports);
                 bindings.extend(container.map(|container| PortBinding { ports: ports.clone(), container }));
@@ -135,7 +135,8 @@ impl RuntimePorts {
             return Self::default();
         }
 
-        let subnets = interfaces.iter().flat_map(|interface| interface.addresses.keys().map(IpNet::trunc)).collect();
+        let subnets =
+            interfaces.into_iter().flat_map(|interface| interface.addresses.keys().map(IpNet::trunc)).collect();
         Self { subnets, bindings }
     }
 

@@ -6,7 +6,7 @@
 //!
 //! A pass of the reconcile loop makes two calls:
 //!
-//! 1. [`Inputs::with_paths`] derives the inputs of all scopes.
+//! 1. [`Inputs::after`] derives the inputs of all scopes. It keeps the earlier inputs of the unchanged endpoints.
 //! 2. [`Inputs::plan`] selects the changed and the marked scopes, derives their objects, observes the same part of the
 //!    kernel, and returns the steps.
 //!
@@ -39,13 +39,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use ipnet::IpNet;
-use pontoon_model::id::{EndpointId, Mac, NodeId, Vni};
+use pontoon_model::id::{EndpointId, Mac, NetworkId, NodeId, Vni};
 use pontoon_model::log_index::LogIndex;
 use pontoon_model::object::{Cluster, Network, Node, Sandbox};
-use pontoon_model::state::State;
+use pontoon_model::state::{ObjectKey, State};
 
 pub use self::access::guard_table;
-use self::endpoint::EndpointInputs;
+use self::endpoint::Endpoints;
 use self::select::Selection;
 pub use self::select::{Difference, Plan};
 use self::services::ServiceInputs;
@@ -54,6 +54,7 @@ use crate::cluster::local::local_networks;
 use crate::cluster::notice::{Notice, texts};
 use crate::containers::facts::ContainerFacts;
 use crate::dataplane::desired::Desired;
+use crate::dataplane::gateway::Egress;
 use crate::dataplane::naming::KernelNames;
 use crate::dataplane::nft::Elements;
 use crate::dataplane::object::{Address, Key, Object, OurNamespace, Place, SubnetRoute};
@@ -134,12 +135,51 @@ pub struct Inputs {
     /// Objects of the networks on this node, and of the probe network.
     networks: BTreeMap<Vni, Part>,
     /// Endpoints of all nodes on the networks of this node.
-    endpoints: BTreeMap<EndpointId, EndpointInputs>,
+    endpoints: Endpoints,
+    basis: Basis,
     /// Endpoints that lose their interfaces although the state still contains them.
     ending: BTreeSet<EndpointId>,
     services: ServiceInputs,
     /// Allowed ports and protocols of all policies.
     permits: BTreeSet<Permit>,
+}
+
+/// The values besides the objects of the state that the inputs of all endpoints depend on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+struct Basis {
+    local_networks: Vec<NetworkId>,
+    has_fast_path: bool,
+    gateway_mtu: u32,
+}
+
+/// The inputs of an earlier state on the same node.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct EarlierInputs<'a> {
+    /// The inputs.
+    pub inputs: &'a Inputs,
+    /// All objects that may differ between that state and the present state.
+    pub changes: &'a [ObjectKey],
+}
+
+impl EarlierInputs<'_> {
+    /// Returns the changed endpoints. `None`: a change can concern all endpoints.
+    fn changed_endpoints(self, basis: &Basis) -> Option<BTreeSet<EndpointId>> {
+        let mut changed = BTreeSet::new();
+        for key in self.changes {
+            match *key {
+                ObjectKey::Endpoint(id) | ObjectKey::Workload(_, id) => changed.extend([id]),
+                // These objects accompany the change of a container.
+                ObjectKey::Lease(..)
+                | ObjectKey::Block(..)
+                | ObjectKey::EngineNetwork(..)
+                | ObjectKey::Listing(..)
+                | ObjectKey::Audited(_) => {}
+                _ => return None,
+            }
+        }
+        (self.inputs.basis == *basis).then_some(changed)
+    }
 }
 
 impl Inputs {
@@ -166,6 +206,20 @@ impl Inputs {
         state: &State,
         me: NodeId,
         names: &KernelNames,
+        facts: (&HostFacts, &ContainerFacts),
+        ending: &BTreeSet<EndpointId>,
+        paths: &PathChoices,
+    ) -> Self {
+        Self::after(None, state, me, names, facts, ending, paths)
+    }
+
+    /// Derives the same inputs as [`Self::with_paths`]. With `earlier` inputs, derives only the changed endpoints.
+    #[doc(hidden)]
+    pub fn after(
+        earlier: Option<EarlierInputs<'_>>,
+        state: &State,
+        me: NodeId,
+        names: &KernelNames,
         (facts, service_facts): (&HostFacts, &ContainerFacts),
         ending: &BTreeSet<EndpointId>,
         paths: &PathChoices,
@@ -187,16 +241,26 @@ impl Inputs {
             facts,
             local_networks: local_networks(state, me).collect(),
             has_fast_path: fast_path::is_possible(state, facts),
+            shared_egress: gateway::shared_interfaces(state, node, facts),
         };
-        // The gateway bridge belongs to the host, and the interfaces on the bridge belong to their endpoints.
-        let egress = gateway::interfaces(state, node, facts);
-        let ports = RuntimePorts::of(&egress);
+        inputs.basis = site.basis();
+
+        let mut endpoint_notes = Vec::new();
+        let renewed = earlier.and_then(|earlier| {
+            endpoint::renewed(&site, &earlier.inputs.endpoints, earlier.changed_endpoints(&inputs.basis)?)
+        });
+        inputs.endpoints = renewed.unwrap_or_else(|| endpoint::inputs(&site, &mut endpoint_notes));
+
+        // The gateway bridge belongs to the host, and the interfaces on the bridge belong to their endpoints. Only a
+        // shared interface has ports.
+        let without_ports = inputs.endpoints.values().filter_map(|own| own.egress().filter(|own| own.ports.is_empty()));
+        let ports = RuntimePorts::of(site.shared_egress.iter().chain(without_ports));
 
         inputs.host.add(tunnels::objects(&site, paths));
-        let mut host_part = host::objects(&site, &egress, &ports);
+        let mut host_part = host::objects(&site, &inputs.endpoints, &ports);
+        host_part.notes.extend(endpoint_notes);
 
         inputs.networks = network::objects(&site);
-        inputs.endpoints = endpoint::inputs(&site, egress, &mut host_part.notes);
         // This call extends the networks and the endpoints, and so comes after both.
         inputs.add_access(&site, service_facts);
         inputs.add_former_routes(&site);
@@ -296,9 +360,19 @@ struct Site<'a> {
     local_networks: Vec<&'a Network>,
     /// True if the networks take the fast path.
     has_fast_path: bool,
+    /// The result of [`gateway::shared_interfaces`].
+    shared_egress: Vec<Egress>,
 }
 
 impl Site<'_> {
+    fn basis(&self) -> Basis {
+        Basis {
+            local_networks: self.local_networks.iter().map(|network| network.id).collect(),
+            has_fast_path: self.has_fast_path,
+            gateway_mtu: gateway::gateway_mtu(self.facts),
+        }
+    }
+
     /// Returns whether this node's engine has a network of the cluster.
     fn has_engine(&self) -> bool {
         self.state.networks.keys().any(|network| self.state.engine_networks.contains_key(&(*network, self.node.id)))

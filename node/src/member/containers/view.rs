@@ -5,6 +5,7 @@ use std::mem;
 use std::ops::Deref;
 use std::sync::Arc;
 
+use parking_lot::MutexGuard;
 use pontoon_rules::containers::single::Roles;
 use pontoon_rules::containers::table::PastAddresses;
 use pontoon_rules::features::services::anticipate_ports_with_dead;
@@ -18,6 +19,7 @@ use pontoon_store::{StateGuard, Store};
 use super::creation::unreported_reuse;
 use super::{Containers, Tables};
 use crate::member::endpoints::local::{LocalEndpoints, must_end};
+use crate::reconcile::StatePosition;
 
 /// The state of a view.
 pub(crate) enum ViewState<'a> {
@@ -79,6 +81,31 @@ struct Version {
 impl Containers {
     /// Returns the view on a store's replica.
     pub(crate) fn view<'a>(&self, store: &'a Store) -> ViewState<'a> {
+        let (replica, cache) = self.current_cache(store);
+        cache.view(replica)
+    }
+
+    /// Returns the view, and the objects that may have changed since the view at `position`; `None` if they are unknown.
+    /// Moves the position to this view.
+    pub(crate) fn view_since<'a>(
+        &self,
+        store: &'a Store,
+        position: &mut StatePosition,
+    ) -> (ViewState<'a>, Option<Vec<ObjectKey>>) {
+        let (replica, cache) = self.current_cache(store);
+
+        // The change log of an observer does not explain all its changes.
+        let index = cache.version.filter(|version| !version.observes).map(|version| version.index);
+        let before = mem::replace(position, StatePosition { index, overlaid: cache.overlaid() });
+        let in_log = index.and(before.index).and_then(|before| changed_keys(store, before, &replica));
+
+        // Any other object has the value of the replica in both views.
+        let overlaid = before.overlaid.union(&position.overlaid).copied();
+        (cache.view(replica), in_log.map(|keys| keys.into_iter().chain(overlaid).collect()))
+    }
+
+    /// Returns a store's replica, and the cache with the view on that replica.
+    fn current_cache<'a>(&self, store: &'a Store) -> (StateGuard<'a>, MutexGuard<'_, ViewCache>) {
         // The tables are read after the replica, so they are never older than the reports in the replica.
         let replica = store.state();
         let mut cache = self.cache.lock();
@@ -113,11 +140,7 @@ impl Containers {
                 &Overlay { reports: &reports, roles: &roles, past: &past, dead: &dead, draft_times: &draft_times },
             );
         }
-
-        match &cache.copy {
-            Some(copy) if cache.differs => ViewState::Overlaid(copy.clone()),
-            _ => ViewState::Replica(replica),
-        }
+        (replica, cache)
     }
 
     /// Returns the view, and the endpoints that have ended although the view has them as running.
@@ -126,18 +149,12 @@ impl Containers {
         store: &'a Store,
         endpoints: &LocalEndpoints,
     ) -> (ViewState<'a>, BTreeSet<EndpointId>) {
-        // Read the endings before the view. Otherwise an endpoint that ends in between would appear as running.
-        let ending = endpoints.ending();
-        let view = self.view(store);
-
-        let ended = ending.into_iter().filter(|(id, epoch)| must_end(&view, *id, *epoch)).map(|(id, _)| id).collect();
-        (view, ended)
+        with_ended(endpoints, || self.view(store))
     }
 
     /// Returns the objects in which the latest view differs from the replica.
     pub(crate) fn overlaid(&self) -> BTreeSet<ObjectKey> {
-        let cache = self.cache.lock();
-        if cache.differs { cache.overlaid.clone() } else { BTreeSet::new() }
+        self.cache.lock().overlaid()
     }
 
     /// Frees the copy of the replica, unless a view has needed the copy since the previous call. Each start of a
@@ -148,6 +165,19 @@ impl Containers {
             cache.copy = None;
         }
     }
+}
+
+/// Returns the result of `view`, and the endpoints that have ended although that view has them as running.
+pub(crate) fn with_ended<'a>(
+    endpoints: &LocalEndpoints,
+    view: impl FnOnce() -> ViewState<'a>,
+) -> (ViewState<'a>, BTreeSet<EndpointId>) {
+    // Read the endings before the view. Otherwise an endpoint that ends in between would appear as running.
+    let ending = endpoints.ending();
+    let view = view();
+
+    let ended = ending.into_iter().filter(|(id, epoch)| must_end(&view, *id, *epoch)).map(|(id, _)| id).collect();
+    (view, ended)
 }
 
 impl Tables {
@@ -175,6 +205,17 @@ impl Tables {
 }
 
 impl ViewCache {
+    fn view<'a>(&self, replica: StateGuard<'a>) -> ViewState<'a> {
+        match &self.copy {
+            Some(copy) if self.differs => ViewState::Overlaid(copy.clone()),
+            _ => ViewState::Replica(replica),
+        }
+    }
+
+    fn overlaid(&self) -> BTreeSet<ObjectKey> {
+        if self.differs { self.overlaid.clone() } else { BTreeSet::new() }
+    }
+
     /// Brings the copy up to date with the replica, and lays this host's knowledge over the copy.
     fn update(&mut self, store: &Store, replica: &State, me: NodeId, overlay: &Overlay<'_>) {
         let Overlay { reports, roles, past, dead, draft_times } = *overlay;

@@ -116,7 +116,7 @@ pub struct Rival {
 
 impl Rival {
     /// Returns the container of an endpoint, if the container has the label.
-    pub(super) fn of(state: &State, endpoint: &Endpoint) -> Option<Self> {
+    pub(crate) fn of(state: &State, endpoint: &Endpoint) -> Option<Self> {
         let workload = state.workload(endpoint)?;
         if endpoint.owner() != Owner::Engine || !has_label(&endpoint.aliases, &workload.labels) {
             return None;

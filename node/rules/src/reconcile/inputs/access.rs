@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use pontoon_model::id::EndpointId;
 use pontoon_model::object::Network;
@@ -119,14 +120,18 @@ impl Inputs {
 
             for endpoint in site.state.endpoints_of_network(network.id) {
                 let Some(inputs) = self.endpoints.get_mut(&endpoint.id) else { continue };
-                inputs.access = Some(Box::new(Access {
+                let access = Access {
                     mode,
                     classes: compiled.as_ref().and_then(|compiled| compiled.endpoints.get(&endpoint.id).copied()),
                     is_host: endpoint.is_host(),
                     devices: if endpoint.node == site.node.id { Vec::new() } else { devices.clone() },
                     is_limited: can_police && network.multicast,
                     movable: movable.remove(&endpoint.id).unwrap_or_default(),
-                }));
+                };
+
+                if inputs.access.as_deref() != Some(&access) {
+                    Arc::make_mut(inputs).access = Some(Box::new(access));
+                }
             }
         }
 

@@ -3,6 +3,7 @@
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Arc;
 
 use ipnet::IpNet;
 use pontoon_model::encryption::Transport;
@@ -16,9 +17,9 @@ use super::access::Access;
 use super::{MIN_MTU_V6, Part, Site};
 use crate::cluster::local::with_interface;
 use crate::cluster::notice::Notice;
-use crate::containers::single;
+use crate::containers::single::{self, Rival};
 use crate::dataplane::fast_path::MAX_SHORTCUTS;
-use crate::dataplane::gateway::{Egress, host_of};
+use crate::dataplane::gateway::{Egress, attached_interface, gateway_mtu, host_of};
 use crate::dataplane::guard::EndpointIdentity;
 use crate::dataplane::naming::{KernelNames, bridge_name, vxlan_name};
 use crate::dataplane::object::{
@@ -26,6 +27,9 @@ use crate::dataplane::object::{
 };
 use crate::dataplane::{guard, wireguard};
 use crate::features::{multicast, one_interface};
+
+/// Inputs by endpoint. The inputs of successive states share the unchanged entries.
+pub(super) type Endpoints = BTreeMap<EndpointId, Arc<EndpointInputs>>;
 
 /// Everything that the objects of an endpoint depend on.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -37,6 +41,8 @@ pub(super) struct EndpointInputs {
     location: Location,
     /// True if the fast path has room for the endpoint.
     has_shortcut: bool,
+    /// True if the location depends on other endpoints: on rivals, on spares, or on those in the same sandbox.
+    is_linked: bool,
     /// `None`: the network has neither a policy nor multicast.
     pub(super) access: Option<Box<Access>>,
     /// Routes to the former addresses outside the subnets.
@@ -86,41 +92,16 @@ struct Interface {
 }
 
 /// Returns the inputs of all endpoints on the networks of this node.
-pub(super) fn inputs(
-    site: &Site<'_>,
-    egress: Vec<Egress>,
-    notes: &mut Vec<Notice>,
-) -> BTreeMap<EndpointId, EndpointInputs> {
-    let state = site.state;
-    let me = site.node.id;
-    let mut egress: BTreeMap<EndpointId, Egress> = egress.into_iter().map(|egress| (egress.endpoint, egress)).collect();
-    let mut collector = Collector { has_fast_path: site.has_fast_path, wanted_shortcuts: 0, inputs: BTreeMap::new() };
-
-    let wanting = one_interface::wanting_sandboxes(state, me);
+pub(super) fn inputs(site: &Site<'_>, notes: &mut Vec<Notice>) -> Endpoints {
+    let mut collector = Collector::new(site, Endpoints::new());
 
     // Local endpoints come first, so that they get their shortcuts before the map is full.
-    for endpoint in with_interface(state, me) {
-        let Some(network) = state.networks.get(&endpoint.network) else { continue };
-        let interface = interface(site, network, endpoint, egress.remove(&endpoint.id), &wanting);
-        collector.add(endpoint, network.vni, Location::Local(Box::new(interface)));
+    for endpoint in with_interface(site.state, site.node.id) {
+        collector.add_local(endpoint);
     }
-
     for network in &site.local_networks {
-        let transport = network.transports().sending;
-        let can_send = wireguard::vtep(site.node, transport).is_some();
-
-        for endpoint in state.endpoints_of_network(network.id) {
-            // ARP gets no answer for a stopped container, so a connection fails as on a bridge. Below the level
-            // `BLOCKS`, a stopped endpoint keeps its entries: without a majority, this node would miss its start.
-            let is_remote = can_send && endpoint.node != me && (endpoint.is_up() || !state.has_level(BLOCKS));
-            // The host of a waiting container may not know yet that a rival serves.
-            let location = if is_remote && !single::waits(state, endpoint) {
-                let vtep = state.nodes.get(&endpoint.node).and_then(|node| wireguard::vtep(node, transport));
-                Location::Remote { transport, vtep }
-            } else {
-                Location::Nowhere
-            };
-            collector.add(endpoint, network.vni, location);
+        for endpoint in site.state.endpoints_of_network(network.id) {
+            collector.add_other(endpoint, network);
         }
     }
 
@@ -135,35 +116,109 @@ pub(super) fn inputs(
     collector.inputs
 }
 
-/// Collects the inputs of endpoints, and gives shortcuts to the first [`MAX_SHORTCUTS`] reachable endpoints.
-struct Collector {
-    /// True if the networks take the fast path.
-    has_fast_path: bool,
-    /// Number of endpoints that need a shortcut. The number can exceed the maximum.
-    wanted_shortcuts: usize,
-    inputs: BTreeMap<EndpointId, EndpointInputs>,
+/// Returns the result of [`inputs`] from the `earlier` result for the same networks, nodes and facts. Derives only the
+/// `changed` endpoints, and those that depend on others. `None`: the result needs a look at all endpoints.
+pub(super) fn renewed(site: &Site<'_>, earlier: &Endpoints, mut changed: BTreeSet<EndpointId>) -> Option<Endpoints> {
+    let state = site.state;
+    let mut collector = Collector::new(site, earlier.clone());
+
+    let may_get_outer_port = |known: &EndpointInputs| !collector.wanting.is_empty() && known.egress().is_some();
+    let dependent = earlier.values().filter(|known| known.depends_on_others() || may_get_outer_port(known));
+    changed.extend(dependent.map(|known| known.id).chain(collector.shared_egress.keys().copied()));
+
+    // The order of all endpoints decides on the last shortcuts, and on the spare that gets an interface.
+    let endpoints = || changed.iter().filter_map(|id| state.endpoints.get(id));
+    if earlier.len() + changed.len() > MAX_SHORTCUTS || endpoints().any(Endpoint::is_spare) {
+        return None;
+    }
+
+    for id in &changed {
+        collector.inputs.remove(id);
+    }
+    for endpoint in endpoints() {
+        if endpoint.node == site.node.id && endpoint.is_up() {
+            collector.add_local(endpoint);
+        } else if let Some(network) = site.local_networks.iter().find(|network| network.id == endpoint.network) {
+            collector.add_other(endpoint, network);
+        }
+    }
+    Some(collector.inputs)
 }
 
-impl Collector {
+/// Collects the inputs of endpoints, and gives shortcuts to the first [`MAX_SHORTCUTS`] reachable endpoints.
+struct Collector<'a> {
+    site: &'a Site<'a>,
+    /// Shared interfaces on the gateway bridge, by the endpoint that has the interface.
+    shared_egress: BTreeMap<EndpointId, &'a Egress>,
+    /// The result of [`one_interface::wanting_sandboxes`].
+    wanting: BTreeSet<(&'a String, Family)>,
+    /// Number of endpoints that need a shortcut. The number can exceed the maximum.
+    wanted_shortcuts: usize,
+    inputs: Endpoints,
+}
+
+impl<'a> Collector<'a> {
+    fn new(site: &'a Site<'a>, inputs: Endpoints) -> Self {
+        Self {
+            site,
+            shared_egress: site.shared_egress.iter().map(|egress| (egress.endpoint, egress)).collect(),
+            wanting: one_interface::wanting_sandboxes(site.state, site.node.id),
+            wanted_shortcuts: 0,
+            inputs,
+        }
+    }
+
+    /// Adds an endpoint with an interface on this host.
+    fn add_local(&mut self, endpoint: &Endpoint) {
+        let site = self.site;
+        let Some(network) = site.state.networks.get(&endpoint.network) else { return };
+
+        let shared = self.shared_egress.get(&endpoint.id).copied().cloned();
+        let egress = shared.or_else(|| attached_interface(site.node, endpoint, gateway_mtu(site.facts)));
+        let interface = interface(site, network, endpoint, egress, &self.wanting);
+        self.add(endpoint, network.vni, Location::Local(Box::new(interface)));
+    }
+
+    /// Adds an endpoint without an interface on this host.
+    fn add_other(&mut self, endpoint: &Endpoint, network: &Network) {
+        let Site { state, node, .. } = *self.site;
+        let transport = network.transports().sending;
+        let can_send = endpoint.node != node.id && wireguard::vtep(node, transport).is_some();
+
+        // ARP gets no answer for a stopped container, so a connection fails as on a bridge. Below the level `BLOCKS`, a
+        // stopped endpoint keeps its entries: without a majority, this node would miss its start.
+        let is_remote = can_send && (endpoint.is_up() || !state.has_level(BLOCKS));
+        // The host of a waiting container may not know yet that a rival serves.
+        let location = if is_remote && !single::waits(state, endpoint) {
+            let vtep = state.nodes.get(&endpoint.node).and_then(|node| wireguard::vtep(node, transport));
+            Location::Remote { transport, vtep }
+        } else {
+            Location::Nowhere
+        };
+        self.add(endpoint, network.vni, location);
+    }
+
     /// Adds an endpoint, unless an earlier call has added the endpoint.
     fn add(&mut self, endpoint: &Endpoint, vni: Vni, location: Location) {
         let Entry::Vacant(entry) = self.inputs.entry(endpoint.id) else { return };
 
-        let wants_shortcut = self.has_fast_path && location != Location::Nowhere;
+        let wants_shortcut = self.site.has_fast_path && location != Location::Nowhere;
         if wants_shortcut {
             self.wanted_shortcuts += 1;
         }
 
-        entry.insert(EndpointInputs {
+        let is_rival = Rival::of(self.site.state, endpoint).is_some();
+        entry.insert(Arc::new(EndpointInputs {
             id: endpoint.id,
             vni,
             mac: endpoint.mac,
             addresses: endpoint.addresses.clone(),
             location,
             has_shortcut: wants_shortcut && self.wanted_shortcuts <= MAX_SHORTCUTS,
+            is_linked: is_rival || endpoint.is_spare() || self.shared_egress.contains_key(&endpoint.id),
             access: None,
             former_routes: Vec::new(),
-        });
+        }));
     }
 }
 
@@ -221,6 +276,16 @@ impl EndpointInputs {
 
     fn identity(&self) -> EndpointIdentity<'_> {
         EndpointIdentity { vni: self.vni, mac: self.mac, addresses: &self.addresses }
+    }
+
+    /// Returns whether a change of another endpoint can change these inputs, apart from the access.
+    fn depends_on_others(&self) -> bool {
+        self.is_linked || self.wants_outer_port() || !self.former_routes.is_empty()
+    }
+
+    /// Returns the container's interface on the gateway bridge, if this endpoint has that interface.
+    pub(super) fn egress(&self) -> Option<&Egress> {
+        self.interface()?.egress.as_ref()
     }
 
     /// Returns whether the endpoint has a port on this host that must stay down.

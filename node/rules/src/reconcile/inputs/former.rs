@@ -2,6 +2,7 @@
 //! translates the address. The default route would give a source of another network, and an internal network has none.
 
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use pontoon_model::object::{Endpoint, Family, Network};
 
@@ -19,7 +20,7 @@ impl Inputs {
             }
 
             for client in site.state.containers_of_node(site.node.id).filter(|own| own.network == network.id) {
-                if let Some(inputs) = self.endpoints.get_mut(&client.id) {
+                if let Some(inputs) = self.endpoints.get_mut(&client.id).map(Arc::make_mut) {
                     inputs.former_routes = addresses.iter().filter_map(|to| route(network, client, *to)).collect();
                 }
             }

@@ -8,11 +8,12 @@ use pontoon_model::encryption::Transport;
 use pontoon_model::id::{Mac, Vni};
 use pontoon_model::object::{Family, Network};
 
+use super::endpoint::Endpoints;
 use super::services::has_routed_clients;
 use super::{Part, Site};
 use crate::cluster::notice::Notice;
 use crate::dataplane::firewall::guests;
-use crate::dataplane::gateway::{Egress, closed_port_notes, gateway_mtu, host_of, runtime_subnets};
+use crate::dataplane::gateway::{closed_port_notes, gateway_mtu, host_of, runtime_subnets};
 use crate::dataplane::guard::CURE;
 use crate::dataplane::naming::KernelNames;
 use crate::dataplane::object::{Bridge, BridgeUse, DockerUser, Firewall, Forwarding, Object, Place};
@@ -22,15 +23,16 @@ use crate::dataplane::{guard, probe, wireguard};
 use crate::features::preflight;
 
 /// Returns the objects of the host, except the tunnels and the objects of services.
-pub(super) fn objects(site: &Site<'_>, egress: &[Egress], ports: &RuntimePorts) -> Part {
+pub(super) fn objects(site: &Site<'_>, endpoints: &Endpoints, ports: &RuntimePorts) -> Part {
     let mut part = Part::default();
     add_guard(&mut part, site);
 
-    let egress_subnets = egress.iter().flat_map(|interface| interface.addresses.keys().copied()).collect();
+    let egress = endpoints.values().filter_map(|endpoint| endpoint.egress());
+    let egress_subnets = egress.flat_map(|interface| interface.addresses.keys().copied()).collect();
     add_firewall(&mut part, site, &egress_subnets);
 
     add_ports(&mut part, site, ports);
-    part.notes.extend(closed_port_notes(site.state, site.node.id, egress));
+    part.notes.extend(closed_port_notes(site.state, site.node.id, &site.shared_egress));
 
     part
 }

@@ -1,6 +1,7 @@
 //! Selection of the scopes of a pass, from marks and from changed inputs.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use pontoon_model::encryption::Transport;
 use pontoon_model::id::{EndpointId, NetworkId, Vni};
@@ -185,7 +186,7 @@ impl Inputs {
 
     /// Returns the endpoints of the `old` and of these inputs. An endpoint that is in both appears twice.
     fn old_and_new_endpoints<'a>(&'a self, old: &'a Self) -> impl Iterator<Item = &'a EndpointInputs> {
-        old.endpoints.values().chain(self.endpoints.values())
+        old.endpoints.values().chain(self.endpoints.values()).map(Arc::as_ref)
     }
 
     /// Selects the networks and the endpoints that the marks name, and the endpoints with a note.
@@ -261,7 +262,7 @@ impl Inputs {
         // A pass over everything also finds the tables that an earlier daemon has left in other containers.
         if marks.contains(&Mark::Everything) {
             let client_keys: BTreeSet<&str> = self.clients().map(|(_, sandbox)| sandbox.key.as_str()).collect();
-            for sandbox in self.endpoints.values().filter_map(EndpointInputs::sandbox) {
+            for sandbox in self.endpoints.values().filter_map(|endpoint| endpoint.sandbox()) {
                 if !sandbox.is_host() && !client_keys.contains(sandbox.key.as_str()) {
                     selection.clients.insert(sandbox.clone());
                 }
@@ -317,7 +318,9 @@ impl Inputs {
             let port = self.names.port(false, id);
             keys.extend([Key::Veth(false, id), Key::Veth(true, id), Key::Station(id), Key::Accelerator(port)]);
 
-            let Some(&EndpointInputs { vni, mac, ref addresses, .. }) = self.endpoints.get(&id) else { continue };
+            let Some(&EndpointInputs { vni, mac, ref addresses, .. }) = self.endpoints.get(&id).map(Arc::as_ref) else {
+                continue;
+            };
             for transport in [Transport::Plain, Transport::Encrypted] {
                 keys.push(Key::Fdb(vni, transport, mac));
                 keys.extend(addresses.iter().map(|address| Key::Neighbour(vni, transport, *address)));
