@@ -1,5 +1,6 @@
 //! Steps that keep a container engine and the cluster's state in agreement.
 
+use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::net::IpAddr;
@@ -272,6 +273,7 @@ impl EngineView<'_> {
 
         let known = self.state.engine_networks.get(&(network.id, self.me));
         match self.copies.get(&network.id) {
+            Some(copy) if known.is_some_and(|known| is_reported(known, self.seen, copy)) => {}
             Some(copy) => {
                 let containers = containers_for_report(self.seen, copy);
                 let current = EngineNetwork { network: network.id, node: self.me, id: copy.id.clone(), containers };
@@ -369,19 +371,31 @@ impl EngineView<'_> {
     }
 }
 
+/// Returns the running and the stopped containers on a network of the engine, each with [`EngineContainer::fixed`].
+fn listed_on<'a>(seen: &'a SeenEngine, net: &SeenNetwork) -> impl Iterator<Item = (&'a SeenContainer, bool)> {
+    seen.containers.iter().filter_map(|container| {
+        let attachments = container.attachments.iter().filter(|attachment| attachment.network == net.id);
+        Some((container, attachments.map(|attachment| attachment.fixed).max()?))
+    })
+}
+
 /// Returns the running and the stopped containers on a network of the engine, sorted.
 fn containers_on(seen: &SeenEngine, net: &SeenNetwork) -> Vec<EngineContainer> {
     let mut containers = Vec::new();
-    for container in &seen.containers {
-        let mut attachments = container.attachments.iter().filter(|attachment| attachment.network == net.id).peekable();
-        if attachments.peek().is_some() {
-            let fixed = attachments.any(|attachment| attachment.fixed);
-            containers.push(EngineContainer { id: container.id.clone(), name: container.name.clone(), fixed });
-        }
+    for (container, fixed) in listed_on(seen, net) {
+        containers.push(EngineContainer { id: container.id.clone(), name: container.name.clone(), fixed });
     }
 
     containers.sort();
     containers
+}
+
+/// Returns whether a reported copy has exactly the containers of a network. Most passes find so, and copy no container.
+fn is_reported(known: &EngineNetwork, seen: &SeenEngine, net: &SeenNetwork) -> bool {
+    let mut listed = Vec::from_iter(listed_on(seen, net).map(|(own, fixed)| (&own.id, &own.name, fixed)));
+    listed.sort_unstable();
+
+    known.id == net.id && known.containers.iter().map(|own| (&own.id, &own.name, own.fixed)).eq(listed)
 }
 
 /// Returns the containers on a network for the report to the cluster. If a report cannot hold all containers, running
@@ -440,12 +454,11 @@ struct AttachedContainer<'a> {
 
 /// Compares the endpoints of node `me` that are up with the containers of its engine.
 fn plan_endpoints(plan: &mut Planning, state: &State, me: NodeId, seen: &SeenEngine) {
-    let mut by_engine_id = BTreeMap::new();
-    for container in &seen.containers {
-        for attachment in container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty()) {
-            by_engine_id.insert(attachment.endpoint.as_str(), AttachedContainer { container, attachment });
-        }
-    }
+    let attached = seen.containers.iter().flat_map(|container| {
+        let with_endpoint = container.attachments.iter().filter(|attachment| !attachment.endpoint.is_empty());
+        with_endpoint.map(move |attachment| (attachment.endpoint.as_str(), AttachedContainer { container, attachment }))
+    });
+    let by_engine_id = BTreeMap::from_iter(attached);
 
     for endpoint in state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up() && endpoint.is_of_docker()) {
         let Some(engine_id) = &endpoint.engine_id else { continue };
@@ -467,7 +480,7 @@ fn plan_placement(plan: &mut Planning, state: &State, endpoint: &Endpoint, attac
     let AttachedContainer { container, attachment } = attached;
 
     let name = match name_conflict(state, endpoint, &container.name) {
-        None => container.name.clone(),
+        None => Cow::Borrowed(&container.name),
         Some((owner, network)) => {
             let short_id = Endpoint::short_id(&attachment.endpoint);
             let evidence = format!(
@@ -476,34 +489,34 @@ fn plan_placement(plan: &mut Planning, state: &State, endpoint: &Endpoint, attac
                 container.name,
             );
             plan.conflicts.push(ConflictKind::ContainerName.with(evidence, "rename one of the two containers"));
-            short_id
+            Cow::Owned(short_id)
         }
     };
-    let aliases = usable_aliases(state, &attachment.aliases);
-    let service = if state.has_level(HEALTH) { container.service.clone() } else { HealthAndPorts::default() };
+    let aliases = || usable_aliases(state, &attachment.aliases);
+    let service = if state.has_level(HEALTH) { &container.service } else { &HealthAndPorts::default() };
 
     let is_up_to_date = endpoint.is_placed()
-        && endpoint.service == service
-        && endpoint.name == name
+        && endpoint.service == *service
+        && endpoint.name == *name
         && endpoint.container_id.as_ref() == Some(&container.id)
-        && endpoint.aliases == aliases
+        && endpoint.aliases.iter().eq(aliases())
         && endpoint.ports == container.ports;
     if !is_up_to_date {
         plan.steps.push(EngineStep::Place {
             endpoint: Box::new(endpoint.clone()),
-            name,
+            name: name.into_owned(),
             container_id: container.id.clone(),
-            aliases,
+            aliases: aliases().cloned().collect(),
             ports: container.ports.clone(),
-            service,
+            service: service.clone(),
         });
     }
 }
 
 /// Returns the aliases of a container that the cluster can store.
-fn usable_aliases(state: &State, aliases: &[String]) -> Vec<String> {
+fn usable_aliases<'a>(state: &State, aliases: &'a [String]) -> impl Iterator<Item = &'a String> {
     let accepts_all = state.has_level(AS_WRITTEN);
-    aliases.iter().filter(|alias| accepts_all || is_name(alias)).cloned().collect()
+    aliases.iter().filter(move |alias| accepts_all || is_name(alias))
 }
 
 /// Returns whether the cluster accepts a container's name at every feature level, also below [`AS_WRITTEN`].

@@ -1,9 +1,8 @@
 //! Running containers without a network of Pontoon that they should have.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_model::id::NodeId;
-use pontoon_model::object::Endpoint;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
@@ -60,10 +59,13 @@ impl Unconnected {
 /// of the endpoint. The node removes the interface of such a container, as after the loss of its table. An observation
 /// that is older than the state also has the containers that have just stopped.
 pub fn unconnected(state: &State, me: NodeId, seen: &SeenEngine) -> BTreeMap<String, Unconnected> {
+    // A lookup in the state would allocate for each container.
+    let running = state.endpoints_of_node(me).filter(|endpoint| endpoint.is_up());
+    let connected: BTreeSet<&String> = running.filter_map(|endpoint| endpoint.engine_id.as_ref()).collect();
+
     let is_lost = |attachment: &&SeenAttachment| {
         let is_ours = seen.networks.iter().any(|network| network.ours && network.id == attachment.network);
-        let is_up = state.endpoint_of_engine(me, &attachment.endpoint).is_some_and(Endpoint::is_up);
-        is_ours && !attachment.endpoint.is_empty() && !is_up
+        is_ours && !attachment.endpoint.is_empty() && !connected.contains(&attachment.endpoint)
     };
 
     let mut found = BTreeMap::new();

@@ -18,7 +18,7 @@ fn an_older_cluster_gets_plain_aliases_and_no_options() {
         let mut world = World::new();
         world.made(world.me, "w").unwrap();
         world.state.cluster.as_mut().unwrap().feature_level = level;
-        assert_eq!(usable_aliases(&world.state, &["db".into(), "my db".into()]), aliases);
+        assert_eq!(Vec::from_iter(usable_aliases(&world.state, &["db".into(), "my db".into()])), aliases);
         let steps = world.planned(vec![own("w", "web")], vec![]).steps;
         assert!(matches!(&steps[..], [EngineStep::Name { written, .. }] if written.is_some() == options), "{steps:?}");
     }
@@ -83,4 +83,27 @@ fn two_containers_of_docker_swap_their_names_without_a_conflict() {
     let plan = world.planned(vec![of_cluster("w", &web)], containers.into());
     let placements = ["b", "a"].map(|name| format!("report the placement of container {name} to the cluster"));
     assert_eq!(texts(&plan)[1..], placements);
+}
+
+#[test]
+fn a_plan_without_steps_needs_no_allocation_for_each_container() {
+    let [few, many] = [10, 60].map(|count| {
+        let mut world = World::new();
+        let web = world.network("web");
+        let names = Vec::from_iter((0..count).map(|number| format!("c{number:02}")));
+        world.reported(world.me, &web, "w", &Vec::from_iter(names.iter().map(String::as_str)));
+
+        let mut seen = SeenEngine { networks: vec![of_cluster("w", &web)], ..SeenEngine::default() };
+        for name in &names {
+            world.runs(world.me, &web, name);
+            seen.containers.push(container(name, &[("w", &format!("{name}-ep"))]));
+        }
+
+        let compare = || {
+            assert_eq!(plan(&world.state, world.me, &seen), EnginePlan::default());
+            assert!(super::super::unconnected(&world.state, world.me, &seen).is_empty());
+        };
+        allocation_counter::measure(compare).count_total
+    });
+    assert!(many - few < 50 / 2, "{few} allocations beside 10 containers, and {many} beside 60");
 }
