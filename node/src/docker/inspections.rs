@@ -5,8 +5,9 @@
 //! that it must not miss between two scans.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
+use pontoon_rules::containers::ineffective::ContainerSettings;
 use pontoon_rules::containers::seen::SeenContainer;
 use tokio::sync::OnceCell;
 
@@ -27,6 +28,8 @@ pub(super) struct CachedInspection {
     listed: SeenContainer,
     /// Empty until a task asks, and after a failure. `None`: the container is gone.
     found: OnceCell<Option<Box<Inspection>>>,
+    /// The settings in `found`. Each scan needs those of all containers.
+    settings: OnceLock<ContainerSettings>,
 }
 
 impl Inspections {
@@ -34,7 +37,7 @@ impl Inspections {
     /// containers after a scan of `scope`.
     pub(super) fn follow(&mut self, listed: &[SeenContainer], scope: &ScanScope) {
         let new = |container: &SeenContainer| {
-            let entry = CachedInspection { listed: container.clone(), found: OnceCell::new() };
+            let entry = CachedInspection { listed: container.clone(), found: OnceCell::new(), settings: OnceLock::new() };
             (container.id.clone(), Arc::new(entry))
         };
 
@@ -63,6 +66,13 @@ impl Inspections {
     /// Returns the inspection of a container, if a task has asked for it.
     pub(super) fn cached(&self, id: &str) -> Option<&Inspection> {
         self.entries.get(id)?.found.get()?.as_deref()
+    }
+
+    /// Returns the settings of a container that may be without effect, if a task has asked for its inspection.
+    pub(super) fn settings(&self, id: &str) -> Option<&ContainerSettings> {
+        let entry = self.entries.get(id)?;
+        let found = entry.found.get()?.as_deref()?;
+        Some(entry.settings.get_or_init(|| found.settings()))
     }
 }
 

@@ -68,7 +68,7 @@ pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
 
 /// Returns a warning for each label and option without effect in an engine, and for each cut list.
 pub fn engine_warnings(observed: &Observation, settings: &BTreeMap<String, ContainerSettings>) -> Vec<String> {
-    texts(engine_notices(observed, settings))
+    texts(engine_notices(observed, |id| settings.get(id)))
 }
 
 /// Returns a warning for each Compose service that runs with data on several hosts of a network.

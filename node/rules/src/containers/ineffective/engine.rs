@@ -1,6 +1,6 @@
 //! Warnings about settings in this host's engine that never reach the cluster.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 
 use pontoon_model::container::HealthAndPorts;
 use pontoon_model::object::{Endpoint, Labels};
@@ -29,15 +29,18 @@ pub struct ContainerSettings {
     pub lost_names: BTreeSet<String>,
 }
 
-/// Returns a warning for each label and option without effect, and for each cut list. `settings` has the containers by
-/// their ids.
+/// Returns a warning for each label and option without effect, and for each cut list. `settings` takes the id of a
+/// container.
 #[doc(hidden)]
-pub fn engine_notices(observed: &Observation, settings: &BTreeMap<String, ContainerSettings>) -> Vec<Notice> {
+pub fn engine_notices<'a>(
+    observed: &Observation,
+    settings: impl Fn(&str) -> Option<&'a ContainerSettings>,
+) -> Vec<Notice> {
     let seen = &observed.seen;
     let mut warnings: Vec<Notice> = seen.networks.iter().flat_map(of_network).collect();
 
     for container in observed.running() {
-        let Some(settings) = settings.get(&container.id) else { continue };
+        let Some(settings) = settings(&container.id) else { continue };
 
         warnings.extend(of_keys(seen, container, settings));
         if is_on_pontoon(seen, container) {
