@@ -42,6 +42,8 @@ use conflicts::Planning;
 #[doc(hidden)]
 pub use conflicts::{Conflict, ConflictKind};
 pub use details::detail_changes;
+#[doc(hidden)]
+pub use details::detail_changes_of;
 pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Creation, DISCOVER_OPTION, original_prefixes};

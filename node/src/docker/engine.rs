@@ -267,27 +267,27 @@ impl Engine {
         SeenEngine { networks, containers, labelled, needs_ipv4, ..SeenEngine::default() }
     }
 
-    /// Returns `before` with the present facts of some containers.
-    async fn updated(&self, before: &SeenEngine, ids: &BTreeSet<String>) -> Result<SeenEngine, EngineError> {
-        let path = format!("/containers/json?all=true&filters={}", encoded(&json!({ "id": ids }).to_string()));
-        let mut listed: Vec<listed::Container> =
-            if ids.is_empty() { Vec::new() } else { self.api.get(&path).await.map_err(failed("list containers"))? };
-        listed.retain(|new| ids.contains(&new.id));
+    /// Lists the containers with these ids.
+    async fn list_only(&self, ids: &BTreeSet<String>) -> Result<Vec<listed::Container>, EngineError> {
+        if ids.is_empty() {
+            return Ok(Vec::new());
+        }
 
-        let mut seen = self.seen(before.networks.clone(), listed);
-        seen.containers.extend(before.containers.iter().filter(|old| !ids.contains(&old.id)).cloned());
-        seen.labelled.extend(&before.labelled - ids);
-        Ok(seen)
+        let path = format!("/containers/json?all=true&filters={}", encoded(&json!({ "id": ids }).to_string()));
+        let mut listed: Vec<listed::Container> = self.api.get(&path).await.map_err(failed("list containers"))?;
+        listed.retain(|new| ids.contains(&new.id));
+        Ok(listed)
     }
 
-    /// Lists the objects in `scope`, and takes the others from `before`. The result has no facts from inspections yet.
+    /// Lists the objects in `scope`. The result has only the containers in `scope`, and no facts from inspections yet.
+    /// Networks outside the scope come from `before`.
     pub(super) async fn list_after(&self, before: &Observation, scope: &ScanScope) -> Result<Observation, EngineError> {
         let NetworkList { networks, kinds } = match scope {
             ScanScope::Everything => self.networks().await?,
             _ => NetworkList { networks: before.seen.networks.clone(), kinds: before.kinds.clone() },
         };
         let seen = match scope {
-            ScanScope::Only(ids) => self.updated(&before.seen, ids).await?,
+            ScanScope::Only(ids) => self.seen(networks, self.list_only(ids).await?),
             _ => self.containers(networks).await?,
         };
 

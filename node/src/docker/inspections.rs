@@ -17,8 +17,8 @@ use super::listed::Inspection;
 /// The inspections of the containers in one scan.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Inspections {
-    /// Entries by the id of the container.
-    pub(super) entries: BTreeMap<String, Arc<CachedInspection>>,
+    /// Entries by the id of the container. A copy of the map shares the ids.
+    pub(super) entries: BTreeMap<Arc<str>, Arc<CachedInspection>>,
 }
 
 /// Inspection of a container between two changes.
@@ -33,24 +33,25 @@ pub(super) struct CachedInspection {
 }
 
 impl Inspections {
-    /// Gives new entries to the containers with events, and to those that differ in a full list. `listed`: all
-    /// containers after a scan of `scope`.
+    /// Gives new entries to the containers with events, and to those that differ in a full list. `listed`: the
+    /// containers in `scope`.
     pub(super) fn follow(&mut self, listed: &[SeenContainer], scope: &ScanScope) {
         let new = |container: &SeenContainer| {
-            let entry = CachedInspection { listed: container.clone(), found: OnceCell::new(), settings: OnceLock::new() };
-            (container.id.clone(), Arc::new(entry))
+            let entry =
+                CachedInspection { listed: container.clone(), found: OnceCell::new(), settings: OnceLock::new() };
+            (container.id.as_str().into(), Arc::new(entry))
         };
 
         // Two lists can be equal although the container has changed, so an event always counts.
         if let ScanScope::Only(ids) = scope {
-            ids.iter().for_each(|id| drop(self.entries.remove(id)));
+            ids.iter().for_each(|id| drop(self.entries.remove(id.as_str())));
             self.entries.extend(listed.iter().filter(|container| ids.contains(&container.id)).map(new));
             return;
         }
 
         let mut before = std::mem::take(&mut self.entries);
         self.entries.extend(listed.iter().map(|container| {
-            let unchanged = before.remove_entry(&container.id).filter(|(_, old)| old.listed == *container);
+            let unchanged = before.remove_entry(container.id.as_str()).filter(|(_, old)| old.listed == *container);
             unchanged.unwrap_or_else(|| new(container))
         }));
     }

@@ -79,7 +79,7 @@ async fn keep(
     loop {
         let Scan { observed, inspections, .. } = scans.borrow_and_update().clone();
         if seen_networks.is_none() {
-            descriptions.untried = inspections.entries.keys().cloned().collect();
+            descriptions.untried = inspections.entries.keys().map(ToString::to_string).collect();
         }
         if seen_networks.as_ref() != Some(&observed.seen.networks) {
             networks = engine.describe_networks().await?;
@@ -87,9 +87,10 @@ async fn keep(
         }
 
         for id in descriptions.begin(&inspections) {
-            answers.push(inspect(engine, inspections.entries[&id].clone(), id));
+            answers.push(inspect(engine, inspections.entries[id.as_str()].clone(), id));
         }
         descriptions.note_signals(&observed);
+        drop(observed);
 
         // A part of the containers would look like the end of the others.
         if descriptions.untried.is_empty() {
@@ -109,20 +110,20 @@ impl Descriptions {
     /// Forgets the removed containers. Returns the ids of the containers to describe now.
     fn begin(&mut self, inspections: &Inspections) -> Vec<String> {
         let present = &inspections.entries;
-        self.described.retain(|id, _| present.contains_key(id));
-        self.processes.retain(|id, _| present.contains_key(id));
-        self.untried.retain(|id| present.contains_key(id));
-        self.basis.retain(|id, basis| present.get(id).is_some_and(|now| Arc::ptr_eq(now, basis)));
+        self.described.retain(|id, _| present.contains_key(id.as_str()));
+        self.processes.retain(|id, _| present.contains_key(id.as_str()));
+        self.untried.retain(|id| present.contains_key(id.as_str()));
+        self.basis.retain(|id, basis| present.get(id.as_str()).is_some_and(|now| Arc::ptr_eq(now, basis)));
 
-        let is_due = |id: &&String| !self.basis.contains_key(*id) && !self.running.contains(*id);
-        let mut due: Vec<String> = present.keys().filter(is_due).cloned().collect();
+        let is_due = |id: &&str| !self.basis.contains_key(*id) && !self.running.contains(*id);
+        let mut due: Vec<String> = present.keys().map(|id| &**id).filter(is_due).map(str::to_owned).collect();
         // Containers that fail again and again must leave places for the first inspection of the others.
         due.sort_by_key(|id| !self.untried.contains(id));
         due.truncate(MAX_INSPECTIONS - self.running.len());
 
         for id in &due {
             self.running.insert(id.clone());
-            self.basis.insert(id.clone(), present[id].clone());
+            self.basis.insert(id.clone(), present[id.as_str()].clone());
         }
         due
     }

@@ -1,15 +1,19 @@
 //! The result of a scan of the engine: its lists, completed from the inspections.
+//!
+//! The scan after an event lists a *part* of the containers, and puts that part into the previous observation. Other tasks
+//! should hold an observation only while they work, because the scan must otherwise copy all containers.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::mem;
 use std::sync::Arc;
 
 use pontoon_rules::containers::labels::values::ContainerLabels;
-use pontoon_rules::containers::seen::{Inspected, Observation, SeenAttachment, SeenEngine};
+use pontoon_rules::containers::seen::{Inspected, Observation, SeenAttachment, SeenContainer, SeenEngine, SeenNetwork};
 use pontoon_store::model::object::Labels;
 use pontoon_store::rt::Instant;
 use tracing::warn;
 
-use super::engine::{Engine, EngineError};
+use super::engine::{Engine, EngineError, ScanScope};
 use super::inspections::Inspections;
 use super::listed::Inspection;
 
@@ -26,21 +30,90 @@ pub(super) struct Scan {
 }
 
 /// Number of starts of each container since the connection, by id.
-pub(super) type Runs = BTreeMap<String, u64>;
+pub(super) type Runs = BTreeMap<Arc<str>, u64>;
+
+/// The containers that a scan renews.
+pub(super) struct Part {
+    /// The networks, and the present facts of these containers.
+    pub(super) observed: Observation,
+    /// Ids of these containers, also of the removed ones. `None`: all containers.
+    pub(super) ids: Option<BTreeSet<String>>,
+    /// The result of [`networks_with_names`] for all containers.
+    needs_names: BTreeSet<String>,
+}
+
+impl Part {
+    /// Returns the part with the `listed` containers of a scope. The part also gets the other containers whose facts
+    /// can change without an event: those that lack an inspection, and those for which `has_signal` is true.
+    pub(super) fn of(
+        mut listed: Observation,
+        scope: ScanScope,
+        before: &Observation,
+        has_signal: impl Fn(&str) -> bool,
+    ) -> Self {
+        let SeenEngine { networks, containers, labelled, .. } = &mut listed.seen;
+        let ScanScope::Only(mut ids) = scope else {
+            return Self { needs_names: networks_with_names(networks, containers.iter()), observed: listed, ids: None };
+        };
+
+        let others = Vec::from_iter(before.seen.containers.iter().filter(|old| !ids.contains(&old.id)));
+        let needs_names = networks_with_names(networks, containers.iter().chain(others.iter().copied()));
+
+        for old in others {
+            let is_open = |attachment: &SeenAttachment| match before.inspected.get(&attachment.endpoint) {
+                Some(facts) => facts.stopping || has_signal(&old.id),
+                None => !attachment.endpoint.is_empty() && needs_names.contains(&attachment.network),
+            };
+            if old.attachments.iter().any(is_open) {
+                ids.insert(old.id.clone());
+                labelled.extend(before.seen.labelled.get(&old.id).cloned());
+                containers.push(old.clone());
+            }
+        }
+        Self { observed: listed, ids: Some(ids), needs_names }
+    }
+
+    /// Puts the part into the previous observation. `copies`: the engine's ids of the cluster's networks.
+    pub(super) fn put_into(self, whole: &mut Arc<Observation>, copies: BTreeSet<String>) {
+        let Self { observed: mut part, ids, .. } = self;
+        let Some(ids) = ids else {
+            part.seen = part.seen.after(&whole.seen, copies);
+            *whole = Arc::new(part);
+            return;
+        };
+
+        let Observation { seen, inspected, .. } = Arc::make_mut(whole);
+        for old in seen.containers.extract_if(.., |old| ids.contains(&old.id)) {
+            seen.labelled.remove(&old.id);
+            for attachment in &old.attachments {
+                inspected.remove(&attachment.endpoint);
+            }
+        }
+
+        inspected.extend(part.inspected);
+        seen.containers.splice(..0, part.seen.containers);
+        seen.labelled.extend(part.seen.labelled);
+        seen.unanswered = part.seen.unanswered;
+
+        let before = SeenEngine { past: mem::take(&mut seen.past), ..SeenEngine::default() };
+        *seen = mem::take(seen).after(&before, copies);
+    }
+}
 
 /// Adds the facts that the engine's list lacks, on all networks of Pontoon's containers. Only a new endpoint and a renamed
 /// container need an inspection. `reported` returns the labels that the cluster has for a container.
 pub(super) async fn complete(
-    listed: &mut Observation,
+    part: &mut Part,
     before: &Observation,
     engine: &Engine,
     inspections: &Inspections,
     reported: impl Fn(&str) -> Labels,
 ) {
-    let Observation { seen, inspected, .. } = listed;
-    let needs_names = networks_with_names(seen);
-    let known = attachments(before);
-    let known_ports: BTreeMap<_, _> = before.seen.containers.iter().map(|old| (&old.id, &old.service.ports)).collect();
+    let Part { observed: Observation { seen, inspected, .. }, ids, needs_names } = part;
+    let is_in_part = |old: &&SeenContainer| ids.as_ref().is_none_or(|ids| ids.contains(&old.id));
+    let earlier = Vec::from_iter(before.seen.containers.iter().filter(is_in_part));
+    let known = attachments(&earlier);
+    let known_ports: BTreeMap<_, _> = earlier.iter().map(|old| (&old.id, &old.service.ports)).collect();
 
     for container in &mut seen.containers {
         // One attempt serves all endpoints of a container. `Some(None)`: the attempt has failed.
@@ -99,16 +172,19 @@ async fn inspect<'a>(
 }
 
 /// Returns the ids of the networks whose names matter: all networks of the containers on Pontoon's networks.
-fn networks_with_names(seen: &SeenEngine) -> BTreeSet<String> {
+fn networks_with_names<'a>(
+    networks: &[SeenNetwork],
+    containers: impl Iterator<Item = &'a SeenContainer>,
+) -> BTreeSet<String> {
     let ours: BTreeSet<&str> =
-        seen.networks.iter().filter(|network| network.ours).map(|network| network.id.as_str()).collect();
+        networks.iter().filter(|network| network.ours).map(|network| network.id.as_str()).collect();
     let is_ours =
         |attachment: &SeenAttachment| !attachment.endpoint.is_empty() && ours.contains(attachment.network.as_str());
-    let clients = seen.containers.iter().filter(|container| container.attachments.iter().any(is_ours));
+    let clients = containers.filter(|container| container.attachments.iter().any(is_ours));
 
     // A set of references first, so that each id is cloned only once.
-    let networks: BTreeSet<&String> =
-        clients.flat_map(|container| &container.attachments).map(|attachment| &attachment.network).collect();
+    let mut networks = BTreeSet::new();
+    networks.extend(clients.flat_map(|container| &container.attachments).map(|attachment| &attachment.network));
     networks.into_iter().cloned().collect()
 }
 
@@ -121,12 +197,15 @@ struct AttachmentKey<'a> {
     endpoint: &'a str,
 }
 
-/// Returns the attachments of an observation.
-fn attachments(observed: &Observation) -> BTreeMap<AttachmentKey<'_>, &SeenAttachment> {
-    let entries = observed.seen.containers.iter().flat_map(|container| {
+/// Returns the attachments of containers.
+fn attachments<'a>(containers: &[&'a SeenContainer]) -> BTreeMap<AttachmentKey<'a>, &'a SeenAttachment> {
+    let entries = containers.iter().flat_map(|&container| {
         container.attachments.iter().map(move |attachment| {
             (AttachmentKey { container: &container.name, endpoint: &attachment.endpoint }, attachment)
         })
     });
     entries.collect()
 }
+
+#[cfg(test)]
+mod tests;

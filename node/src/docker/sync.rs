@@ -220,6 +220,8 @@ impl Passes<'_> {
 
             let missing_bridge = ensure_bridge(sync, self.engine, &observed.seen, &mut bridge_attempts).await;
             networks::update_rows(sync, self.engine, &observed.seen).await;
+            drop(observed);
+
             // The plan's conflicts come first: the status tells by the last problem whether there are others.
             let mut problems = self.settle().await?;
             problems.extend(missing_bridge);
@@ -231,6 +233,7 @@ impl Passes<'_> {
                 problems.push(format!("cannot complete the removal of a network: {error}"));
                 false
             });
+            drop(scan);
             self.next_removal = needs_retry.then(|| Instant::now() + RETRY_DELAY);
 
             let pause = if problems.is_empty() { Duration::ZERO } else { RETRY_DELAY };

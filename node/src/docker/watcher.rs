@@ -14,7 +14,7 @@ use pontoon_rules::containers::compose::renamed_predecessor;
 use pontoon_rules::containers::seen::{Observation, SeenEngine};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::NetworkEvent;
-use pontoon_rules::engine::{detail_changes, has_lost_health, is_name};
+use pontoon_rules::engine::{detail_changes, detail_changes_of, has_lost_health, is_name};
 use pontoon_store::model::container::Health;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{Instant, sleep, sleep_until, timeout, watch};
@@ -25,7 +25,7 @@ use super::engine::{Engine, EngineError, ScanScope};
 use super::exits::{ExitQueue, ended_backends};
 use super::inspections::Inspections;
 use super::listed::Event;
-use super::scan::{Runs, Scan, complete};
+use super::scan::{Part, Runs, Scan, complete};
 use super::{foreign, ignored, inventory};
 
 /// Interval between full scans of the engine. The engine drops events for a slow subscriber.
@@ -85,47 +85,66 @@ impl<'a> EngineWatcher<'a> {
         let copies = self.copy_ids();
         let runs = self.pending.runs.lock().clone();
 
-        let mut observed = self.engine.list_after(&before.observed, &scope).await?;
+        let listed = self.engine.list_after(&before.observed, &scope).await?;
         let mut inspections = Inspections::clone(&before.inspections);
-        inspections.follow(&observed.seen.containers, &scope);
+        inspections.follow(&listed.seen.containers, &scope);
+
+        let is_full = scope == ScanScope::Everything;
+        let signalled = self.pending.signalled();
+        let mut part = Part::of(listed, scope, &before.observed, |id| signalled.contains(id));
 
         let reported = |id: &str| self.sync.facts.reported_labels(&member.view(), id);
-        complete(&mut observed, &before.observed, self.engine, &inspections, reported).await;
-        self.pending.mark_stopping(&mut observed);
-        self.keep_health(&mut observed.seen).await;
-        let observed = Arc::new(Observation { seen: observed.seen.after(&before.observed.seen, copies), ..observed });
+        complete(&mut part, &before.observed, self.engine, &inspections, reported).await;
+        self.pending.mark_stopping(&mut part.observed);
+        self.keep_health(&mut part.observed.seen).await;
 
-        if scope == ScanScope::Everything {
-            member.table().record_network(NetworkEvent::Listed(observed.seen.networks.clone())).await;
+        if is_full {
+            member.table().record_network(NetworkEvent::Listed(part.observed.seen.networks.clone())).await;
         }
 
-        self.publish(&before.observed, &observed);
-        let containers = &observed.seen.containers;
-        let is_stopped = |id: &str| containers.iter().any(|container| container.id == id && container.stopped);
-        member.warnings.retain(Code::ContainerUnstarted, is_stopped);
-
-        let last_full = if scope == ScanScope::Everything { begun } else { before.last_full };
-        self.latest.send_replace(Scan { observed, inspections: Arc::new(inspections), last_full, runs });
+        let last_full = if is_full { begun } else { before.last_full };
+        drop(before);
+        self.latest.send_modify(|scan| {
+            self.publish(part, &mut scan.observed, copies);
+            scan.inspections = Arc::new(inspections);
+            scan.last_full = last_full;
+            scan.runs = runs;
+        });
         Ok(())
     }
 
-    /// Passes on the parts of a scan that are not for the rows.
-    fn publish(&self, before: &Observation, now: &Arc<Observation>) {
+    /// Puts a part into the observation, and passes on the results that are not for the rows.
+    fn publish(&self, part: Part, observed: &mut Arc<Observation>, copies: BTreeSet<String>) {
         let EngineSync { facts, member, .. } = self.sync;
-        facts.observed.send_replace(Some(now.clone()));
+        let details = &member.local_endpoints.details;
+
+        let changes = match &part.ids {
+            Some(ids) => detail_changes_of(&details.borrow(), &part.observed, ids),
+            None => detail_changes(&details.borrow(), observed, &part.observed),
+        };
         // A scan of containers repeats an earlier list of networks, which can be older than that of an inquiry.
-        if before.seen.networks != now.seen.networks {
-            foreign::record(facts, member, &now.seen.networks);
+        let has_new_networks = observed.seen.networks != part.observed.seen.networks;
+
+        facts.observed.send_modify(|shared| {
+            // A second reference would cause a copy.
+            *shared = None;
+            part.put_into(observed, copies);
+            *shared = Some(observed.clone());
+        });
+        if has_new_networks {
+            foreign::record(facts, member, &observed.seen.networks);
         }
 
-        member.local_endpoints.details.send_if_modified(|details| {
-            let changes = detail_changes(details, before, now);
+        details.send_if_modified(|details| {
             let is_news = !changes.is_empty() || !details.has_answered();
             if is_news {
                 Arc::make_mut(details).apply(changes);
             }
             is_news
         });
+
+        let is_stopped = |id: &str| observed.seen.containers.iter().any(|own| own.id == id && own.stopped);
+        member.warnings.retain(Code::ContainerUnstarted, is_stopped);
     }
 
     /// Returns the engine's ids of the cluster's networks, also of the removed copies that will return.
@@ -175,6 +194,7 @@ impl<'a> EngineWatcher<'a> {
             sleep(WARNING_DELAY).await;
             let scan = scans.borrow_and_update().clone();
             let warnings = ignored::warnings(self.engine, &scan).await;
+            drop(scan);
             self.sync.member.warnings.set_notices(Code::SettingIgnored, warnings);
 
             // The sender lives as long as this watcher.
@@ -296,8 +316,10 @@ impl PendingEvents {
 
     fn note_run(&self, Event { kind, action, actor }: &Event) {
         match (&**kind, &**action) {
-            ("container", "start") => *Arc::make_mut(&mut self.runs.lock()).entry(actor.id.clone()).or_default() += 1,
-            ("container", "destroy") => drop(Arc::make_mut(&mut self.runs.lock()).remove(&actor.id)),
+            ("container", "start") => {
+                *Arc::make_mut(&mut self.runs.lock()).entry(actor.id.as_str().into()).or_default() += 1
+            }
+            ("container", "destroy") => drop(Arc::make_mut(&mut self.runs.lock()).remove(actor.id.as_str())),
             _ => {}
         }
     }
@@ -317,6 +339,11 @@ impl PendingEvents {
             }
             _ => false,
         }
+    }
+
+    /// Returns the ids of the containers that have got a signal.
+    fn signalled(&self) -> BTreeSet<String> {
+        self.signals.lock().iter().map(|signal| signal.container.clone()).collect()
     }
 
     /// Marks the containers that have got their stop signal or SIGKILL. Other signals, such as SIGHUP, stop nothing.

@@ -100,10 +100,10 @@ impl SeenEngine {
     /// Carries the ids of past networks over from the previous observation. A past id is kept as long as a container
     /// refers to it. `known`: the engine's ids of the cluster's networks now.
     pub fn after(mut self, before: &Self, known: BTreeSet<String>) -> Self {
-        let attachments = self.containers.iter().flat_map(|container| &container.attachments);
-        let referenced: BTreeSet<&str> = attachments.map(|attachment| attachment.network.as_str()).collect();
+        let attachments = || self.containers.iter().flat_map(|container| &container.attachments);
+        let is_referenced = |id: &&String| attachments().any(|attachment| attachment.network == **id);
 
-        self.past = before.past.iter().filter(|id| referenced.contains(id.as_str())).cloned().chain(known).collect();
+        self.past = before.past.difference(&known).filter(is_referenced).chain(&known).cloned().collect();
         self
     }
 }

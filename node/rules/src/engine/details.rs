@@ -1,7 +1,7 @@
 //! The [`Details`] of Docker's containers.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::containers::details::{ContainerDetails, DetailChanges, Details, EndpointDetails};
 use crate::containers::facts::RunningContainer;
@@ -33,6 +33,27 @@ pub fn detail_changes(details: &Details, before: &Observation, now: &Observation
         let new = container_details(now, container);
         if details.containers().get(id).is_none_or(|old| **old != new) {
             changes.insert(id.clone(), Some(new));
+        }
+    }
+    changes
+}
+
+/// Returns the changes that bring the `details` of the containers with these ids up to an observation.
+#[doc(hidden)]
+pub fn detail_changes_of(details: &Details, now: &Observation, ids: &BTreeSet<String>) -> DetailChanges {
+    let mut changes = DetailChanges::new();
+
+    for id in ids {
+        let old = details.containers().get(id);
+        let present = now.seen.containers.iter().find(|container| container.id == *id);
+        let new = present.map(|container| container_details(now, container));
+
+        let has_changed = match &new {
+            Some(new) => old.is_none_or(|old| **old != *new),
+            None => old.is_some_and(|old| old.runtime.is_none()),
+        };
+        if has_changed {
+            changes.insert(id.clone(), new);
         }
     }
     changes
@@ -91,7 +112,6 @@ fn rank<'a>(observed: &Observation, attachment: &'a SeenAttachment, inspected: &
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
     use std::sync::Arc;
 
     use pontoon_model::id::EndpointId;

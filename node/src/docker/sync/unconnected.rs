@@ -97,21 +97,24 @@ impl Suspects {
             return Vec::new();
         }
 
-        let cleared_before = std::mem::take(&mut self.cleared);
+        let mut cleared_before = std::mem::take(&mut self.cleared);
+        let mut cleared = Vec::new();
         let mut found = Vec::new();
 
         for container in seen.containers.iter().filter(|container| !container.idle) {
-            let run = runs.get(&container.id).copied().unwrap_or_default();
-            if container.attachments.is_empty() && cleared_before.get(&container.id) != Some(&run) {
+            let run = runs.get(container.id.as_str()).copied().unwrap_or_default();
+            let before = cleared_before.remove_entry(container.id.as_str()).filter(|(_, before)| *before == run);
+            if container.attachments.is_empty() && before.is_none() {
                 let Ok(Some(inspection)) = engine.inspect(&container.id).await else { continue };
                 if let Some(dropped) = Unconnected::dropped(seen, container, &inspection.host_config.network_mode) {
                     found.push(dropped);
                     continue;
                 }
             }
-            self.cleared.insert(container.id.clone(), run);
+            cleared.push(before.unwrap_or_else(|| (container.id.as_str().into(), run)));
         }
 
+        self.cleared = Runs::from_iter(cleared);
         if self.cleared.len() == seen.containers.iter().filter(|container| !container.idle).count() {
             self.all_cleared = Arc::downgrade(observed);
         }
