@@ -232,7 +232,9 @@ impl Engine {
 
     /// Lists the networks.
     pub(super) async fn networks(&self) -> Result<NetworkList, EngineError> {
-        let networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+        let mut networks: Vec<listed::Network> = self.api.get("/networks").await.map_err(failed("list networks"))?;
+        // The engine's order changes from list to list, which would look like a change of all containers.
+        networks.sort_by(|a, b| a.id.cmp(&b.id));
 
         let kind =
             |network: &listed::Network| NetworkKind { internal: network.internal, of_swarm: network.scope == "swarm" };
