@@ -502,10 +502,19 @@ impl ServedContainers {
             return false;
         }
 
-        self.clients = clients.into_iter().map(|(id, netns)| (id, netns.to_owned())).collect();
-        self.wanted.clear();
-        for (id, netns) in &self.clients {
-            self.wanted.entry(netns.clone()).or_default().insert(*id);
+        let is_gone = |(id, netns): &mut (EndpointId, String)| clients.binary_search(&(*id, netns)).is_err();
+        for (id, netns) in self.clients.extract_if(.., is_gone) {
+            if self.wanted.get_mut(&netns).is_some_and(|endpoints| endpoints.remove(&id) && endpoints.is_empty()) {
+                self.wanted.remove(&netns);
+            }
+        }
+
+        // Both lists are sorted, and the new list has each entry of the old one by now.
+        for (position, &(id, netns)) in clients.iter().enumerate() {
+            if self.clients.get(position).is_none_or(|(own, at)| *own != id || at != netns) {
+                self.clients.insert(position, (id, netns.to_owned()));
+                self.wanted.entry(netns.to_owned()).or_default().insert(id);
+            }
         }
         true
     }
