@@ -3,6 +3,9 @@
 //! An engine locks a container during its start, and an inspection waits for that lock (moby: `containerStart`). So a
 //! container whose inspection gets an answer is not the one that starts. Of several locked containers, none is certain:
 //! each gets a new address, and its former address leads there.
+//!
+//! The absence of an answer needs a wait. The wait is short for a new container whose root is mounted: the engine mounts
+//! that root only under the container's lock, just before the request for an address.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -23,7 +26,7 @@ use super::api::Api;
 use super::driver::connected_socket;
 use super::engine::encoded;
 use super::listed;
-use super::stored::{ID_LENGTH, container_with_id};
+use super::stored::{ID_LENGTH, container_with_id, is_mounted};
 use crate::daemon::Daemon;
 use crate::member::Member;
 
@@ -36,7 +39,7 @@ const SEARCH_TIMEOUT: Duration = Duration::from_secs(2);
 /// Number of later requests that must overtake an inspection before its container counts as locked. Unlike a fixed
 /// time, this measure grows with the load of the host.
 const OVERTAKERS: usize = 4;
-/// Pause before each of these requests.
+/// Pause before each of these requests, unless the only candidate is new and mounted.
 const OVERTAKER_DELAY: Duration = Duration::from_millis(4);
 /// Further time for the inspections of a few candidates. A busy engine can be slow with one of them, and the starting
 /// container would then lose its address. Many candidates are a parallel start, whose requests must not all wait.
@@ -93,8 +96,9 @@ pub(super) async fn with_any_address(daemon: &Daemon, member: &Member, network: 
     let search = async {
         // The event of the starting container can be late or lost. The engine's list has the container for certain.
         let mut all = without_running(member, network, never_started(&api).await?);
+        let mounted = mounted(daemon, all.keys().filter(|id| returning.contains(*id)).cloned().collect()).await;
         all.extend(candidates);
-        if all.len() > MAX_CANDIDATES { None } else { Some(locked(&api, all, &returning).await) }
+        if all.len() > MAX_CANDIDATES { None } else { Some(locked(&api, all, &returning, &mounted).await) }
     };
     let locked = timeout(SEARCH_TIMEOUT, search).await.ok()??;
 
@@ -123,6 +127,17 @@ async fn never_started(api: &Api) -> Option<Candidates> {
         api.get(&format!("/containers/json?all=true&filters={filters}")).await.ok()?;
 
     Some(created.iter().map(|container| (container.id.clone(), container.name())).collect())
+}
+
+/// Returns those of these containers whose root the engine has mounted, as far as its files tell.
+async fn mounted(daemon: &Daemon, mut ids: BTreeSet<String>) -> BTreeSet<String> {
+    let Some(folder) = daemon.engine.root.lock().clone().filter(|_| !ids.is_empty()) else { return BTreeSet::new() };
+
+    let filter = move || {
+        ids.retain(|id| is_mounted(&folder, id));
+        ids
+    };
+    spawn_blocking(filter).await.unwrap_or_default()
 }
 
 /// Leaves out the containers that the engine's files have only on other networks, as those of another project.
@@ -174,7 +189,13 @@ fn without_running(member: &Member, network: NetworkId, mut candidates: Candidat
 }
 
 /// Returns the candidates whose inspection gets no answer. Returns none as soon as all `wanted` ones have answered.
-async fn locked(api: &Api, mut candidates: Candidates, wanted: &BTreeSet<String>) -> Candidates {
+/// `mounted`: new containers whose root is mounted.
+async fn locked(
+    api: &Api,
+    mut candidates: Candidates,
+    wanted: &BTreeSet<String>,
+    mounted: &BTreeSet<String>,
+) -> Candidates {
     // An inspection outlasts the search, because the engine logs an error for each answer that nobody reads.
     let inspect = |id: String| {
         let api = api.clone();
@@ -187,9 +208,12 @@ async fn locked(api: &Api, mut candidates: Candidates, wanted: &BTreeSet<String>
 
     while wanted.iter().any(|id| candidates.contains_key(id)) {
         let are_few = FEW.contains(&candidates.len());
+        let is_evident = candidates.len() == 1 && candidates.keys().all(|id| mounted.contains(id));
         let overtakers = async {
             for _ in 0..OVERTAKERS {
-                sleep(OVERTAKER_DELAY).await;
+                if !is_evident {
+                    sleep(OVERTAKER_DELAY).await;
+                }
                 // No container has this id, so the request waits for no lock.
                 let _ = inspect("0".repeat(ID_LENGTH)).await;
             }

@@ -214,6 +214,13 @@ pub(super) fn container_with_id(folder: &Path, id: &str) -> Option<StoredContain
     serde_json::from_slice(&fs::read(folder.join("containers").join(id).join("config.v2.json")).ok()?).ok()
 }
 
+/// Returns whether the engine has mounted a container's root. Knows only the storage driver `overlay2`, which has the
+/// folder `merged` only during a mount. Blocks.
+pub(super) fn is_mounted(folder: &Path, id: &str) -> bool {
+    let layer = fs::read_to_string(folder.join("image/overlay2/layerdb/mounts").join(id).join("mount-id"));
+    layer.is_ok_and(|layer| folder.join("overlay2").join(layer).join("merged").is_dir())
+}
+
 /// Finds the container's id in the bytes of the database. The engine locks the database, so no library could open it.
 /// A sandbox never changes its container, so an outdated page is as good as a current one.
 fn container_id(database: &[u8], sandbox: &str) -> Option<String> {
@@ -283,6 +290,20 @@ mod tests {
         for length in 0..database.len() {
             assert_eq!(find_gateway_interface(&database.as_bytes()[..length], "bb00"), None);
         }
+    }
+
+    #[test]
+    fn a_container_is_mounted_while_its_layer_has_a_merged_folder() {
+        let engine = tempfile::tempdir().unwrap();
+        let record = engine.path().join("image/overlay2/layerdb/mounts/web");
+        fs::create_dir_all(&record).unwrap();
+        fs::write(record.join("mount-id"), "layer").unwrap();
+
+        fs::create_dir_all(engine.path().join("overlay2/layer/diff")).unwrap();
+        assert!(!is_mounted(engine.path(), "web"));
+
+        fs::create_dir(engine.path().join("overlay2/layer/merged")).unwrap();
+        assert!(is_mounted(engine.path(), "web") && !is_mounted(engine.path(), "db"));
     }
 
     #[test]
