@@ -10,13 +10,15 @@ use crate::stats::{median, ms, number, ratio_of_medians};
 use crate::usage::Usage;
 
 /// Numbers of containers on the host.
-const SIZES: [usize; 2] = [30, 300];
+const SIZES: [usize; 3] = [30, 300, 1000];
 /// Number of measured starts and removals at each size.
 const RUNS: usize = 21;
 /// Time after a command, in which the daemon handles the kernel's and the engine's events.
 const CALM: Duration = Duration::from_millis(500);
-/// Duration of the idle measurements, in seconds: one interval of the periodic check.
+/// Interval of the periodic check, in seconds.
 const PERIOD: u32 = 30;
+/// Number of containers that the periodic check visits in one interval.
+const CHECKED: usize = 96;
 
 /// Origin of the containers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -38,35 +40,35 @@ pub(crate) fn measure() -> Result<Section> {
             cluster.hosts()[0].netns.run("ip", &["link", "add", "foreign", "type", "bridge"])?;
             let few = at_size(cluster, kind, 0..SIZES[0])?;
             let many = at_size(cluster, kind, SIZES[0]..SIZES[1])?;
+            let most = at_size(cluster, kind, SIZES[1]..SIZES[2])?;
             let names = [
                 format!("`{start}`, ms"),
                 format!("`{end}`, ms"),
                 format!("idle after `{start}`, % of a core"),
                 "one foreign event a second, % of a core more".to_owned(),
             ];
-            rows.extend(
-                names.into_iter().zip(few.into_iter().zip(many)).map(|(name, (few, many))| row(name, &few, &many)),
-            );
+            rows.extend(names.into_iter().enumerate().map(|(at, name)| row(name, [&few[at], &many[at], &most[at]])));
             Ok(())
         })?;
     }
     Ok(Section {
-        title: "Processor time beside 30 and 300 containers",
+        title: "Processor time beside 30, 300 and 1,000 containers",
         how: format!(
             "One host with one network. The figures are the processor time of pontoond, in user space and in the \
-             kernel. A command counts until {} ms after its end, and has the median of {RUNS} runs. The other rows \
-             cover {PERIOD} s. A foreign event is a change of the MTU of another program's bridge.",
+             kernel. A command counts until {} ms after its end, and has the median of {RUNS} runs. An idle row \
+             covers a round of the periodic check, and a row with foreign events {PERIOD} s. A foreign event is a change \
+             of the MTU of another program's bridge.",
             CALM.as_millis()
         ),
-        header: vec!["", "30 containers", "300 containers", "ratio"],
+        header: vec!["", "30 containers", "300 containers", "ratio", "1,000 containers", "ratio"],
         rows,
     })
 }
 
 /// Returns a row. A single measurement has no spread, and so gets no ratio.
-fn row(name: String, few: &[f64], many: &[f64]) -> Vec<String> {
-    let ratio = if few.len() > 1 { ratio_of_medians(many, few) } else { String::new() };
-    vec![name, number(median(few)), number(median(many)), ratio]
+fn row(name: String, [few, many, most]: [&[f64]; 3]) -> Vec<String> {
+    let ratio = |more| if few.len() > 1 { ratio_of_medians(more, few) } else { String::new() };
+    vec![name, number(median(few)), number(median(many)), ratio(many), number(median(most)), ratio(most)]
 }
 
 /// Adds containers, and returns the measurements of each row.
@@ -84,7 +86,8 @@ fn at_size(cluster: &mut Cluster, kind: Kind, added: std::ops::Range<usize>) -> 
     }
     let [started, ended] = times.map(|times| times.into_iter().map(ms).collect());
     let second = Duration::from_secs(1);
-    let idle = cost(cluster, second * PERIOD, |_| Ok(()))?;
+    let intervals = u32::try_from(size.div_ceil(CHECKED))?;
+    let idle = cost(cluster, second * PERIOD * intervals, |_| Ok(()))? / intervals;
     let mut busy = Duration::ZERO;
     for mtu in (1400..1400 + PERIOD).map(|mtu| mtu.to_string()) {
         let event =

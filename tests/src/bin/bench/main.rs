@@ -146,7 +146,7 @@ enum Part {
     Podman,
     /// `docker run` without a majority, compared with a healthy cluster
     Minority,
-    /// Processor time of the daemon beside 300 containers, compared with 30
+    /// Processor time of the daemon beside 300 and 1,000 containers, compared with 30
     Growth,
     /// Time of `pontoon connections` and `pontoon why`, compared with ss
     Diagnosis,
