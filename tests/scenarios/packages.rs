@@ -20,6 +20,8 @@ use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 use serde_json::Value;
 
+use crate::docker::recipes::REPEAT;
+
 /// Section of README.md with two blocks of commands: the installation, and the cluster.
 const README_SECTION: &str = "Connect two hosts";
 /// Time limit for all commands in this section.
@@ -40,12 +42,15 @@ done
 cat "$file" >"$out"
 "#;
 
-/// Installs the Debian package again, with a higher version.
-const UPGRADE_DEB: &str = "cd /release
+/// Stands for the build of the next release: gives the Debian package a higher version, and puts it into `/packages`.
+const NEXT_RELEASE: &str = "cd /release
     dpkg-deb --raw-extract pontoon_*.deb next
     sed -i 's/^Version: .*/Version: 999/' next/DEBIAN/control
     dpkg-deb -Zgzip -z1 --build next next.deb
-    apt-get install -y ./next.deb";
+    rm /packages; mkdir /packages; cd /packages
+    cp /release/install.sh .
+    cp /release/next.deb pontoon_999_$(dpkg --print-architecture).deb
+    sha256sum pontoon_*.deb >SHA256SUMS";
 
 /// Description of an RPM package for nfpm. The package tells `dnf` about the software of the host.
 const BASE_SYSTEM: &str = "{ name: base, arch: all, version: '1', \
@@ -119,7 +124,8 @@ fn follow(machines: &[Machine], blocks: &[String]) -> Result<()> {
         let command = command.replace("PTN1-…", &token);
         for (index, machine) in machines.iter().enumerate() {
             if prompt.is_empty() || prompt == format!("host{}", index + 1) {
-                let output = machine.run(&command)?;
+                let run = || machine.run(&command);
+                let output = if command.contains(REPEAT) { wait_for(&command, README_LIMIT, run)? } else { run()? };
                 println!("{prompt}# {command}\n{output}");
                 token = output.split_whitespace().find(|word| word.starts_with("PTN1-")).map_or(token, str::to_owned);
             }
@@ -169,20 +175,37 @@ fn doctor_finds_a_dead_mount(machine: &Machine) -> Result<()> {
     machine.run(&format!("docker restart --time 0 proxy; {healthy}; docker rm --force proxy")).map(drop)
 }
 
-/// Installs a newer package, and checks that the daemon restarts once and that the sockets stay open.
-fn upgrade(machine: &Machine, command: &str) -> Result<()> {
+/// Lets `install` put a newer package on the hosts, and checks that each daemon restarts once and that the sockets stay
+/// open.
+fn upgrade(machines: &[Machine], install: impl FnOnce() -> Result<()>) -> Result<()> {
     let sockets = format!("/run/docker/plugins/pontoon.sock {DISCOVERY}");
     let state = format!("stat --format %i {sockets}; systemctl show --property NRestarts pontoond");
-    let before = machine.run(&state)?;
-    machine.run(command)?;
-    ensure!(machine.run(&state)? == before, "a socket was closed, or the daemon has crashed");
+    let states = || machines.iter().map(|machine| machine.run(&state)).collect::<Result<Vec<_>>>();
 
-    ping_discovery(machine)?;
-    wait_for("the second start in the journal", README_LIMIT, || {
-        let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
-        ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
-        Ok(())
-    })
+    let before = states()?;
+    install()?;
+    ensure!(states()? == before, "a socket was closed, or a daemon has crashed");
+
+    for machine in machines {
+        ping_discovery(machine)?;
+        wait_for("the second start in the journal", README_LIMIT, || {
+            let starts = machine.run("journalctl --unit pontoond --output cat --grep 'pontoond starts' | wc -l")?;
+            ensure!(starts.trim() == "2", "the daemon has started {} times", starts.trim());
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// Follows docs/guides/upgrade.md, and checks that each host has the next release.
+fn follow_the_upgrade_guide(machines: &[Machine]) -> Result<()> {
+    machines.iter().try_for_each(|machine| machine.run(NEXT_RELEASE).map(drop))?;
+
+    for heading in ["Prepare", "Upgrade", "Check"] {
+        follow(machines, &blocks("docs/guides/upgrade.md", heading)?)?;
+    }
+
+    machines.iter().try_for_each(|machine| machine.run("dpkg --status pontoon | grep -x 'Version: 999'").map(drop))
 }
 
 /// Upgrades a host that the cluster has admitted, and that still waits for the state. Then purges the package.
@@ -260,8 +283,12 @@ fn leftovers(lab: &Lab, machine: &Machine, host: usize) -> Result<String> {
 
 /// Follows README.md, and starts the container `db` on the second host. Returns the address of `db`.
 fn install(machines: &[Machine]) -> Result<IpAddr> {
+    let readme = blocks("README.md", README_SECTION)?;
+    let manual = blocks("docs/install.md", "With packages")?;
+    ensure!(manual.first() == readme.first(), "docs/install.md has other commands than README.md");
+
     let start = Instant::now();
-    follow(machines, &blocks("README.md", README_SECTION)?)?;
+    follow(machines, &readme)?;
     let took = start.elapsed();
     println!("the commands of README.md took {took:?}");
     bench_bound(took, README_LIMIT);
@@ -286,7 +313,7 @@ fn life_of_a_package(suite: &str, afterwards: fn(&Lab, &[Machine]) -> Result<()>
 
     machines[1].run(&format!("docker run --detach --name proxy -v {DISCOVERY}:/var/run/docker.sock busybox"))?;
     let pinger = ping("upgrade")?;
-    machines.iter().try_for_each(|machine| upgrade(machine, UPGRADE_DEB))?;
+    upgrade(&machines, || follow_the_upgrade_guide(&machines))?;
     pinger.lost_nothing(100)?;
     doctor_finds_a_dead_mount(&machines[1])?;
 
@@ -465,8 +492,9 @@ fn packages_work_with_dnf() -> Result<()> {
     let pinger = Pinger::start(&machines[0].container("web")?, address, lab.dir().join("upgrade"))?;
     for machine in &machines {
         publish(machine, &built("2")?)?;
-        upgrade(machine, "PONTOON_FROM=release sh </release/install.sh; systemctl is-enabled pontoond")?;
     }
+    let script = "PONTOON_FROM=release sh </release/install.sh; systemctl is-enabled pontoond";
+    upgrade(&machines, || machines.iter().try_for_each(|machine| machine.run(script).map(drop)))?;
     pinger.lost_nothing(100)?;
 
     let manual = include_str!("../../docs/install.md");

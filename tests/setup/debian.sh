@@ -213,9 +213,9 @@ traefik_image() {
 # entries of the cache apart.
 servers() {
   say "making the images of the recipes in ${1%/*}, once (half a minute)"
-  unpack "$1.unpacked" trixie postgresql-17 postgresql-client-17 valkey-tools nginx prometheus libatomic1 libcom-err2 \
-    libedit2 libgssapi-krb5-2 libicu76 libjemalloc2 libk5crypto3 libkeyutils1 libkrb5-3 libkrb5support0 libldap2 liblzf1 \
-    libpq5 libsasl2-2 libxml2
+  unpack_all "$1.unpacked" trixie curl
+  unpack "$1.unpacked" trixie postgresql-17 postgresql-client-17 valkey-tools nginx nginx-common prometheus libatomic1 \
+    libedit2 libicu76 libjemalloc2 liblzf1 libpq5 libxml2
   # The images have files of other users.
   as_root "$root/tests/images/make.sh" "$target/engines/trixie" "$1.unpacked" "$1" "$target/engines/bookworm/usr/bin/busybox" \
     "$target/engines/multicast"

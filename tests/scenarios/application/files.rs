@@ -28,7 +28,7 @@ const FOLDER: &str = "application";
 /// Unpacks nginx and PostgreSQL from the images `$1`, adds the program `$2` with this machine's libraries, and creates
 /// a database.
 const INSTALL: &str = r#"
-for layer in base servers; do tar -xOf "$1" $layer.tar | tar -x; done
+for layer in debian nginx postgres; do tar -xOf "$1" $layer.tar | tar -x; done
 mkdir peer dev
 cp "$2" $(ldd "$2" | grep -o '/[^ ]*') peer
 mv peer/ld-linux* peer/loader

@@ -1,7 +1,8 @@
-//! The tutorial and the recipes of the documentation. The scenarios read the pages, write the files and run the
-//! commands.
+//! The tutorial, the guides and the recipes of the documentation. The scenarios read the pages, write the files and run
+//! the commands.
 
 mod consul;
+mod guides;
 mod output;
 
 use std::collections::BTreeSet;
@@ -14,7 +15,6 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::far_side::{FarSide, public};
 use pontoon_tests::lab::{Cluster, ComposeVersion, DaemonOptions, EngineKind, OUTSIDE, Options, run_with, setup_path};
 use pontoon_tests::wait_for;
 use serde::{Deserialize, Serialize};
@@ -26,7 +26,7 @@ use super::{knows_the_engines, site};
 const OUTPUT: Duration = Duration::from_secs(60);
 
 /// Start of the comment with which a page tells the reader to wait. Every other command runs once.
-const REPEAT: &str = "  # repeat until ";
+pub(crate) const REPEAT: &str = "  # repeat until ";
 
 /// Part of a page for the reader to carry out.
 #[derive(Debug, PartialEq)]
@@ -87,7 +87,7 @@ pub(crate) struct Reader<'a> {
 impl<'a> Reader<'a> {
     /// Gives each host a working folder, and the name that the host has on the pages.
     pub(crate) fn new(cluster: &'a Cluster) -> Result<Self> {
-        let reader = Self { cluster, token: String::new() };
+        let reader = Self::resume(cluster);
 
         for host in 0..cluster.hosts().len() {
             fs::create_dir(reader.folder(host))?;
@@ -95,6 +95,11 @@ impl<'a> Reader<'a> {
         }
 
         Ok(reader)
+    }
+
+    /// Continues in the folders of an earlier reader, which had to end for a host's power cut or boot.
+    fn resume(cluster: &'a Cluster) -> Self {
+        Self { cluster, token: String::new() }
     }
 
     /// Creates the cluster that the recipes assume. Unlike in [`Cluster::form`], the nodes get the names of the pages.
@@ -191,10 +196,8 @@ fn images_of(cluster: &Cluster, text: &str) -> Result<PathBuf> {
     let manifest = folder.join("manifest.json");
     let mut images: Vec<Image> = serde_json::from_slice(&fs::read(&manifest)?)?;
     let is_named = |tag: &String| tag.split(':').next().is_some_and(|name| name == "busybox" || text.contains(name));
-    let named = images.iter().filter(|image| image.repo_tags.iter().any(is_named));
-    let layers: BTreeSet<String> = named.flat_map(|image| image.layers.clone()).collect();
-    // Images with the same layers cost nothing, and a following page may need them.
-    images.retain(|image| image.layers.iter().all(|layer| layers.contains(layer)));
+    images.retain(|image| image.repo_tags.iter().any(is_named));
+    let layers: BTreeSet<String> = images.iter().flat_map(|image| image.layers.clone()).collect();
     fs::write(manifest, serde_json::to_vec(&images)?)?;
 
     let archive = cluster.file("images.tar");
@@ -248,9 +251,9 @@ pub(crate) fn on_hosts(hosts: usize, text: &str, scenario: impl FnOnce(&mut Clus
     })
 }
 
-/// Follows a page on as many hosts as the page names. The page or the function creates the cluster.
-fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
-    let text = read(page)?;
+/// Follows pages on as many hosts as the pages name. A page or the function creates the cluster.
+fn follow(pages: &[&str], then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Result<()> {
+    let text = pages.iter().copied().map(read).collect::<Result<String>>()?;
     let hosts = if text.contains("host3# ") { 3 } else { 2 };
     on_hosts(hosts, &text, |cluster| {
         let mut reader = Reader::new(cluster)?;
@@ -263,32 +266,9 @@ fn follow(page: &str, then: impl FnOnce(&mut Reader<'_>) -> Result<()>) -> Resul
     })
 }
 
-/// Also proves that the reader notices one wrong digit.
-#[test]
-fn the_tutorial() -> Result<()> {
-    follow("tutorial.md", |reader| {
-        let wrong = "```console\nhost1# docker exec web hostname -i\n10.0.0.3\n```";
-        let error = reader.follow(wrong).err().context("a wrong address passes")?;
-        ensure!(format!("{error:#}").ends_with("but the output is\n10.0.0.2\n"), "{error:#}");
-        Ok(())
-    })
-}
-
-/// The recipes share a cluster, because the engines and their images cost most of the time.
-#[test]
-fn compose_on_several_hosts_and_a_rolling_deployment() -> Result<()> {
-    follow("recipes/compose.md", |reader| {
-        reader.follow(&read("recipes/override.md")?)?;
-        reader.follow(&read("recipes/rolling.md")?)
-    })
-}
-
 #[test]
 fn keepalived_and_mdns_before_release() -> Result<()> {
-    follow("recipes/keepalived.md", |reader| {
-        reader.follow(&read("recipes/mdns.md")?)?;
-        reader.follow(&read("recipes/lan-address.md")?)?;
-
+    follow(&["recipes/keepalived.md", "recipes/mdns.md", "recipes/lan-address.md"], |reader| {
         // The page has no client in the LAN.
         let shared = "192.168.140.250:8080".parse()?;
         let client = reader.cluster.router().enter(|| Ok(TcpStream::connect_timeout(&shared, OUTPUT)?))?;
@@ -317,45 +297,23 @@ fn over_an_existing_vpn() -> Result<()> {
 
 #[test]
 fn nginx_in_front_of_other_hosts_before_release() -> Result<()> {
-    follow("recipes/proxy.md", |_| Ok(()))
+    follow(&["recipes/proxy.md"], |_| Ok(()))
 }
 
 #[test]
 fn a_policy_from_audit_to_enforce() -> Result<()> {
-    follow("recipes/policy.md", |_| Ok(()))
-}
-
-#[test]
-fn a_confined_build_job_before_release() -> Result<()> {
-    let text = read("recipes/build-job.md")?;
-    on_hosts(1, &text, |cluster| {
-        let far = FarSide::start(cluster)?;
-        let mut reader = Reader::new(cluster)?;
-        reader.form_cluster()?;
-        reader.follow(&text)?;
-
-        let reached: BTreeSet<_> = far.arrivals()?.iter().map(|packet| packet.to.ip()).collect();
-        ensure!(reached == BTreeSet::from([public(31, false), OUTSIDE.into()]), "{reached:?}");
-        let queries = far.queries()?;
-        ensure!(queries.iter().all(|name| name == "files.pkg.example.org"), "{queries:?}");
-        Ok(())
-    })
-}
-
-#[test]
-fn postgresql_primary_and_replica_before_release() -> Result<()> {
-    follow("recipes/postgresql.md", |_| Ok(()))
+    follow(&["recipes/policy.md"], |_| Ok(()))
 }
 
 #[test]
 fn valkey_cluster_before_release() -> Result<()> {
-    follow("recipes/valkey.md", |_| Ok(()))
+    follow(&["recipes/valkey.md"], |_| Ok(()))
 }
 
 /// Also sends the queries of the dashboard.
 #[test]
 fn prometheus_and_the_dashboard_before_release() -> Result<()> {
-    follow("recipes/prometheus.md", |reader| {
+    follow(&["recipes/prometheus.md"], |reader| {
         let user = reader.run(0, "docker exec prometheus stat -c %U /proc/1")?;
         ensure!(user == "nobody\n", "Prometheus runs as {user}");
 

@@ -22,7 +22,7 @@ http {
   }
 }"#;
 
-/// Runs nginx for two more seconds after the stop signal, as docs/recipes/rolling.md advises. When nginx closes its listener, it
+/// Runs nginx for two more seconds after the stop signal, as docs/guides/port.md advises. When nginx closes its listener, it
 /// resets the connections that it has not read yet, and no balancer can prevent that.
 const SERVER: &str = "sleep 1.5; while [ -e /opt/hold ]; do sleep 0.1; done; \
     /opt/bin/nginx -e stderr -c /opt/nginx.conf & trap 'sleep 2; kill -QUIT $$!; wait' TERM; wait";
@@ -32,7 +32,7 @@ pub(crate) fn unpack_nginx(cluster: &Cluster) -> Result<()> {
     let folder = cluster.file("nginx");
     fs::create_dir(&folder)?;
     fs::write(folder.join("nginx.conf"), NGINX)?;
-    let script = r#"tar -xOf "$0" servers.tar | tar -xC "$1" --exclude postgresql ./bin/nginx ./lib64 ./usr/lib"#;
+    let script = r#"tar -xOf "$0" nginx.tar | tar -xC "$1" ./bin/nginx ./lib64 ./usr/lib"#;
     let mut command = std::process::Command::new("sh");
     let status = command.args(["-ec", script]).arg(setup_path("recipes.tar")).arg(folder).status()?;
     ensure!(status.success(), "cannot unpack nginx: run tests/setup.sh test");

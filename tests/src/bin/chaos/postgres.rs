@@ -25,7 +25,7 @@ const NETWORK: &str = "orders";
 /// Unpacks PostgreSQL from the images `$1`, and creates a database with an empty table. An engine would need seconds to
 /// load the real image, so the containers mount the programs.
 const INSTALL: &str = r#"
-for layer in base servers; do tar -xOf "$1" $layer.tar | tar -x; done
+for layer in debian postgres; do tar -xOf "$1" $layer.tar | tar -x; done
 mkdir dev shared
 run() { unshare --mount sh -ec 'mount --rbind /dev dev; exec chroot --userspec 999:999 . "$@"' sh "$@"; }
 programs=/usr/lib/postgresql/17/bin data=/var/lib/postgresql/data

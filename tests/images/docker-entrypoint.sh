@@ -4,12 +4,12 @@
 set -e
 [ "$1" = postgres ] || exec "$@"
 if [ "$(id -u)" = 0 ]; then
-  chown postgres "$PGDATA"
+  chown -R postgres "$PGDATA"
   chmod 700 "$PGDATA"
-  exec su postgres -c 'exec "$0" "$@"' "$0" "$@"
+  exec setpriv --reuid postgres --regid postgres --clear-groups "$0" "$@"
 fi
 if [ ! -s "$PGDATA/PG_VERSION" ]; then
-  printf '%s\n' "$POSTGRES_PASSWORD" >/tmp/password
+  printf '%s\n' "${POSTGRES_PASSWORD:?a new database needs a password}" >/tmp/password
   initdb --no-sync --username=postgres --pwfile=/tmp/password --auth-local=trust --auth-host=scram-sha-256
   rm /tmp/password
   printf '\nhost all all all scram-sha-256\n' >>"$PGDATA/pg_hba.conf"
