@@ -21,8 +21,8 @@ const SOCKET: &str = "/run/podman/podman.sock";
 const ROOT: &str = "/v4.0.0/libpod";
 /// Ends of podman's errors about a removed object (libpod/define/errors.go).
 const GONE: [&str; 3] = ["no such container", "no such pod", "has already been removed"];
-/// Default paths of podman's two kinds of database.
-const DATABASES: [&str; 2] = ["/var/lib/containers/storage/db.sql", "/var/lib/containers/storage/libpod/bolt_state.db"];
+/// Paths of podman's two kinds of database, below its `graphroot`.
+const DATABASES: [&str; 2] = ["db.sql", "libpod/bolt_state.db"];
 /// Timeout of podman's self-description, for which podman asks the package manager.
 const SURVEY_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -46,8 +46,8 @@ async fn get<T: DeserializeOwned>(path: &str) -> Result<Option<T>, DaemonError> 
 }
 
 /// Returns the time of podman's latest change. Unlike a request, this function adds no line to podman's log.
-pub(super) fn last_change() -> Option<SystemTime> {
-    DATABASES.iter().filter_map(|path| Path::new(path).metadata().ok()?.modified().ok()).max()
+pub(super) fn last_change(graph_root: &Path) -> Option<SystemTime> {
+    DATABASES.iter().filter_map(|path| graph_root.join(path).metadata().ok()?.modified().ok()).max()
 }
 
 /// Lists all containers. Waits for the lock of each one.

@@ -10,7 +10,7 @@ use pontoon_rules::diagnosis::warnings::Code;
 use tokio::time::sleep;
 
 use super::watcher::rows;
-use super::{PROGRAM_FOLDERS, client, files, is_installed, is_set_up};
+use super::{PROGRAM_FOLDERS, client, files, is_installed, is_set_up, settings};
 use crate::daemon::Daemon;
 use crate::member::Member;
 use crate::runtime::search::wait_for_files;
@@ -105,8 +105,9 @@ async fn update_warning(daemon: &Daemon, member: &Member) {
     if found.is_none() || shown.is_some() {
         sleep(RETRY_DELAY).await;
     } else if failure(true).is_some() {
-        let before = client::last_change();
-        while client::last_change() == before {
+        let graph_root = settings::graph_root();
+        let before = client::last_change(&graph_root);
+        while client::last_change(&graph_root) == before {
             sleep(POLL_INTERVAL).await;
         }
     } else {

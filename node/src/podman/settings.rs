@@ -1,4 +1,4 @@
-//! The name servers in podman's containers.conf. No answer of podman's API has them.
+//! Settings in podman's files. No answer of podman's API has the name servers, and each request wakes podman.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,6 +9,18 @@ use toml::{Table, Value};
 const DEFAULT_FILE: &str = "/usr/share/containers/containers.conf";
 /// Files of the host and of root. Each comes before the files in its folder with the suffix `.d`.
 const FILES: [&str; 2] = ["/etc/containers/containers.conf", "/root/.config/containers/containers.conf"];
+/// Files with the settings of the storage. Only the first one that exists counts.
+const STORAGE_FILES: [&str; 2] = ["/etc/containers/storage.conf", "/usr/share/containers/storage.conf"];
+/// Default of `graphroot`.
+const GRAPH_ROOT: &str = "/var/lib/containers/storage";
+
+/// Returns the folder of podman's images and of its database. Blocks.
+pub(super) fn graph_root() -> PathBuf {
+    let file = STORAGE_FILES.iter().find_map(|path| fs::read_to_string(path).ok()?.parse::<Table>().ok());
+    let configured = file.as_ref().and_then(|file| file.get("storage")?.get("graphroot")?.as_str());
+
+    configured.filter(|path| !path.is_empty()).unwrap_or(GRAPH_ROOT).into()
+}
 
 /// Returns the value of `dns_servers`. Blocks.
 pub(crate) fn configured_servers() -> Vec<String> {

@@ -2,6 +2,7 @@
 //! only its inspection changes the table.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
@@ -24,7 +25,7 @@ use tokio::sync::{Notify, SetOnce};
 use tokio::time::{sleep, timeout};
 use tracing::warn;
 
-use super::{client, files, repair};
+use super::{client, files, repair, settings};
 use crate::daemon::Daemon;
 use crate::error::DaemonError;
 use crate::member::{Member, life_cycle};
@@ -75,7 +76,7 @@ pub(super) async fn run(daemon: &Daemon, member: &Member, task: Task) {
         watcher.used.wait().await;
         tokio::join!(
             watcher.follow_events(),
-            repeat(task, Lister { watcher: &watcher, last_change: None, pause: PAUSE })
+            repeat(task, Lister { watcher: &watcher, graph_root: PathBuf::new(), last_change: None, pause: PAUSE })
         );
     };
     tokio::join!(watcher.follow_table(), watcher.inspect_marked(), follow_podman);
@@ -96,6 +97,8 @@ fn rows_where(member: &Member, is_selected: impl Fn(&Endpoint) -> bool) -> Vec<E
 /// Task that lists the containers.
 struct Lister<'a> {
     watcher: &'a PodmanWatcher<'a>,
+    /// Folder of podman's database at the latest list.
+    graph_root: PathBuf,
     /// Time of podman's latest change before the latest list.
     last_change: Option<SystemTime>,
     /// Minimum time until the next list.
@@ -106,7 +109,8 @@ impl Periodic for Lister<'_> {
     const MAX_RETRY_DELAY: Duration = RETRY_DELAY;
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
-        self.last_change = client::last_change();
+        self.graph_root = settings::graph_root();
+        self.last_change = client::last_change(&self.graph_root);
         let count = u32::try_from(self.watcher.list().await?).unwrap_or(u32::MAX);
 
         self.pause = PAUSE + PAUSE_PER_CONTAINER * count;
@@ -114,13 +118,13 @@ impl Periodic for Lister<'_> {
     }
 
     async fn wake(&mut self) {
-        let Self { watcher, last_change, pause } = *self;
+        let Self { watcher, last_change, pause, .. } = *self;
         sleep(pause).await;
 
         // `podman stop` sends no event before the container has ended.
         let may_miss_events = || !watcher.has_events.load(Ordering::Relaxed) || watcher.may_have_backends();
         while timeout(POLL_INTERVAL, watcher.unlisted.notified()).await.is_err() {
-            if client::last_change() != last_change && may_miss_events() {
+            if client::last_change(&self.graph_root) != last_change && may_miss_events() {
                 return;
             }
         }

@@ -17,6 +17,13 @@ fn swarms_option_encrypts_a_network_or_refuses_its_containers() -> Result<()> {
         let network = &cluster.cli(0).run("network inspect n")?["network"];
         ensure!(network["encrypted"] == true && network["mtu"] == 1390, "{network}");
         fails_with(cluster.overlay(0).ip("link show vx65536"), "does not exist")?;
+
+        // docs/known-issues.md: the end of the encryption does not raise the MTU.
+        cluster.cli(0).run("network set n --encrypted off")?;
+        ensure!(cluster.cli(0).run("network inspect n")?["network"]["mtu"] == 1390, "the MTU has changed");
+        wait_for("the end of the switch", SOON, || cluster.cli(0).run("network set n --mtu 1450"))?;
+        run_on(cluster, 0, "n", "c2", "")?;
+        ensure!(interface(cluster, 0, "c2", "eth0")?.contains("mtu 1450"), "c2 has another MTU");
         Ok(())
     })
 }

@@ -150,6 +150,38 @@ fn one_that_is_removed_under_containers_that_do_not_run_has_them_again() -> Resu
     })
 }
 
+#[test]
+fn stopped_containers_keep_their_macs_when_their_network_comes_back_before_release() -> Result<()> {
+    on_engines(&[EngineKind::Debian, EngineKind::Suite("trixie"), EngineKind::NEWEST], |cluster| {
+        cluster.cli(0).run("network create app --wait")?;
+
+        let mut lost = Vec::new();
+        for host in 0..3 {
+            let engine = cluster.engine(host);
+            let macs = [("stopped", format!("02:00:00:00:01:0{host}")), ("created", format!("02:00:00:00:02:0{host}"))];
+            for (name, mac) in &macs {
+                engine.docker(&format!("create --net app --name {name} --mac-address {mac} {}", super::IMAGE))?;
+            }
+            engine.docker("start stopped")?;
+            engine.docker("stop -t 0 stopped")?;
+            shows(cluster, host, "network inspect app", |answer| {
+                answer.to_string().matches("\"created\"").count() > host
+            })?;
+
+            engine.docker("network rm app")?;
+            shows(cluster, host, "status", |status| status["data_plane"]["drift"]["docker-container"] == 2)?;
+            for (name, mac) in macs {
+                engine.docker(&format!("start {name}"))?;
+                if !engine.exec(name, "ip addr show dev eth0")?.contains(&mac) {
+                    lost.push(mac);
+                }
+            }
+        }
+        ensure!(lost.is_empty(), "containers have lost {lost:?}");
+        Ok(())
+    })
+}
+
 /// An engine stops listing a network just before the engine reports the removal. The daemon must not restore the
 /// network.
 #[test]

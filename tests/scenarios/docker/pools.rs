@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, Options, run_with};
+use pontoon_tests::lab::{Cluster, IMAGE, Options, run_with};
 use pontoon_tests::{elapse, wait_for};
 use serde_json::{Value, json};
 
@@ -133,6 +133,44 @@ fn a_slow_deployment_keeps_its_copy_before_release() -> Result<()> {
         appears(cluster, 1, "later")?;
 
         run_on(cluster, 1, created["Id"].as_str().context("no id")?, "app1", "")?;
+        reaches(cluster, 1, "app1", "app0")
+    })
+}
+
+/// docs/what-works.md advises a subnet in the compose file.
+#[test]
+fn only_a_given_subnet_is_the_same_in_each_engine_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy_on_both(cluster, "app", &json!([]))?;
+        ensure!(pool(cluster, 1, "app")? != "10.0.0.0/24", "the engine has the real subnet");
+        shows(cluster, 1, "network inspect app", |answer| answer["network"]["subnets"][0]["cidr"] == "10.0.0.0/24")?;
+        cluster.engine(1).refuses(&format!("run --rm --net app --ip 10.0.0.50 {IMAGE} true"), &["subnet"])?;
+
+        deploy_on_both(cluster, "given", &json!([{ "Subnet": "10.7.0.0/24" }]))?;
+        has_pool_in(cluster, "given", "10.7.0.0/24")?;
+        run_on(cluster, 1, "given", "fixed", "--ip 10.7.0.50")?;
+        reaches(cluster, 0, "given0", "10.7.0.50")
+    })
+}
+
+/// Docker's own start of the container fails, because only its API tells the name of the pool's network.
+#[test]
+fn a_container_on_a_false_pool_starts_after_a_boot_without_the_table_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        deploy(cluster, 0, "app", &json!([]))?;
+        appears(cluster, 1, "app")?;
+        run_on(cluster, 1, "app", "app1", "")?;
+        placed(cluster, 2)?;
+
+        cluster.daemon(0).kill9()?;
+        deploy_again(cluster, 1, "app")?;
+        has_pool_in(cluster, "app", HOSTS_PART)?;
+        cluster.daemon(0).up()?;
+        let container = cluster.engine(1).docker("inspect -f {{.Id}} app1")?;
+        shows(cluster, 0, "network inspect app", |answer| answer.to_string().contains(&container))?;
+
+        boot_after(cluster, r#"rm -rf "$1/table""#)?;
+        wait_for("the start", SOON * 3, || cluster.engine(1).exec("app1", "true"))?;
         reaches(cluster, 1, "app1", "app0")
     })
 }

@@ -123,6 +123,8 @@ fn a_daemon_that_is_killed_while_its_engine_asks() -> Result<()> {
             ensure!(error.stderr.contains("pontoond stopped before the answer; run the command again"), "{error}");
             cluster.wait_all_ready()?;
         }
+
+        // docs/known-issues.md: the repeated command works.
         for host in [0, 1] {
             cluster.engine(host).docker(&format!("rm -f c{host}"))?;
             cluster.engine(host).docker(&container(host))?;

@@ -161,7 +161,7 @@ impl<'a> Shop<'a> {
         Ok(())
     }
 
-    /// Follows the cure of the refusal.
+    /// Follows the cure of the refusal, which docs/what-works.md advises too.
     fn becomes_internal(&self) -> Result<()> {
         self.run(1, "down")?;
         self.run(0, "down")?;
@@ -364,6 +364,8 @@ fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fail
             shows(cluster, 0, "status", |status| {
                 mentions(&status["warnings"], &["shop_default is missing in Docker"])
             })?;
+
+            // docs/known-issues.md: an `up` ends the absence of the network.
             shop.run(0, "up -d")?;
             shop.is_enforced()?;
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, TcpStream, UdpSocket};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, SocketAddrV6, TcpListener, TcpStream, UdpSocket};
 use std::process::Stdio;
 use std::sync::Arc;
 use std::thread;
@@ -14,6 +14,7 @@ use hickory_proto::rr::{Name, RData, Record, RecordType};
 use parking_lot::Mutex;
 use pontoon_tests::lab::dns::{DnsClient, question};
 use pontoon_tests::lab::{Cluster, Container, IMAGE, Netns, OUTSIDE, Options, ROUTER, ROUTER6, Software, run_with};
+use pontoon_tests::refusal::{DROPPED, fails_as};
 use pontoon_tests::wait_for;
 
 use super::{SOON, create_network, on_hosts};
@@ -270,11 +271,30 @@ fn outside_names_outlast_the_daemon_and_own_names_return_before_release() -> Res
             stub.resolves(OUTSIDE_NAME, LAN)?;
             stub.lacks("db")?;
 
+            // docs/known-issues.md: the client tries again.
             daemon.up()?;
             wait_for("the names", SOON, || stub.resolves("db", db[0]))?;
             stub.resolves(OUTSIDE_NAME, LAN)?;
         }
         Ok(())
+    })
+}
+
+/// docs/known-issues.md advises another server.
+#[test]
+fn a_link_local_server_hides_the_names_of_containers_before_release() -> Result<()> {
+    with_db("", |cluster, db| {
+        let web = started(cluster, "web", "")?;
+        let stub = Stub::new(&web, LAN6)?;
+        stub.resolves("db", db[0])?;
+
+        let index = web.netns.run("ip", &["-o", "link", "show", "eth0"])?;
+        let index = index.split(':').next().context("no index")?.parse()?;
+        let socket = web.netns.enter(|| Ok(UdpSocket::bind((Ipv6Addr::UNSPECIFIED, 0))?))?;
+        socket.connect(SocketAddrV6::new("fe80::1".parse()?, 53, 0, index))?;
+        socket.set_read_timeout(Some(PATIENCE))?;
+        let local = Stub { netns: &web.netns, socket };
+        fails_as(local.resolves("db", db[0]), DROPPED)
     })
 }
 

@@ -10,12 +10,15 @@ use pontoon_tests::{elapse, wait_for};
 use serde_json::json;
 
 use super::{SOON, answers, create_network, on_hosts, run_server, server};
+use crate::discovery::caller::Caller;
 use crate::services::{items, mentions, shows};
 
 /// Folder of podman's networks.
 const NETWORKS: &str = "/etc/containers/networks";
 /// Age from which the daemon doubts the tag of a created container.
 const CREATION_AGE: Duration = Duration::from_secs(6);
+/// Time in which the daemon ends the lists that a start has caused.
+const LIST_PAUSE: Duration = Duration::from_secs(3);
 /// Options of a health check that passes while the file `/ok` exists.
 const CHECKED: &str = r#"--health-cmd ["cat","/ok"] --health-interval 2s --health-retries 1"#;
 
@@ -275,6 +278,7 @@ fn no_wish_is_dropped(cluster: &Cluster) -> Result<()> {
     let inside = podman.docker(&format!("run --rm --net full {IMAGE} ip address show eth0"))?;
     ensure!(["mtu 1300", "inet 10.77.0.12", "inet6 fd"].iter().all(|text| inside.contains(text)), "{inside}");
 
+    // docs/known-issues.md: `--dns-drop` undoes the update.
     podman.docker("network update --dns-add 192.0.2.1 full")?;
     podman.refuses(&format!("run --rm --net full {IMAGE} true"), &["--dns-drop"])?;
     podman.docker("network update --dns-drop 192.0.2.1 full")?;
@@ -348,12 +352,20 @@ fn podman_compose_ignores_no_setting_in_silence_before_release() -> Result<()> {
         compose("up -d")?;
         warns(cluster, &["srv_default", "plain", "egress off", "podman-compose down; podman-compose up -d"])?;
 
+        // docs/known-issues.md: after a `down`, the next `up` compares the file with the network.
         compose("down")?;
         fails_with(compose("up -d"), "pontoon.egress")?;
         cluster.cli(0).run("policy mode srv_default enforce --egress")?;
         compose("up -d")?;
         answers("web", |line| host.podman().exec("front", line))?;
-        is_quiet(cluster)
+        is_quiet(cluster)?;
+
+        // docs/known-issues.md: the network outlasts `down`, and its removal lets each setting of the file count.
+        host.write("/srv/compose.yaml", &compose_file("driver_opts: {multicast: 'true'}"))?;
+        compose("down")?;
+        wait_for("the removal", SOON, || cluster.cli(0).run("network rm srv_default"))?;
+        compose("up -d")?;
+        shows(cluster, 0, "network inspect srv_default", |answer| answer["network"]["multicast"] == true)
     })
 }
 
@@ -391,6 +403,93 @@ fn a_lost_row_is_repaired_or_named_before_release() -> Result<()> {
         podman.docker("restart lost")?;
         answers("front", |line| podman.exec("client", line))?;
         is_quiet(cluster)
+    })
+}
+
+/// The workarounds of docs/known-issues.md.
+#[test]
+fn the_late_or_missing_knowledge_about_podman_has_cures_before_release() -> Result<()> {
+    on_hosts(1, &[Software::PODMAN], |cluster| {
+        let podman = cluster.podman(1);
+        cluster.cli(0).run("network create app --discover demo. --wait")?;
+        wait_for("a repeated start", SOON, || podman.docker(&format!("run --rm --net app {IMAGE} true")))?;
+
+        only_a_running_container_is_renamed_at_once(cluster)?;
+        a_restart_brings_the_name_of_an_interface_back(cluster)?;
+        doctor_misses_a_wrong_mount(cluster)?;
+
+        // docs/what-works.md: the cluster does not know a container that has never started.
+        create_network(cluster, "unused", "")?;
+        podman.docker(&format!("create --net unused --name early {IMAGE}"))?;
+        cluster.cli(0).run("network rm unused").map(drop)
+    })
+}
+
+fn only_a_running_container_is_renamed_at_once(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(1);
+    let is_listed = |name: &str| shows(cluster, 0, "ps -a", |answer| answer.to_string().contains(&format!("{name:?}")));
+    let address =
+        |name: &str| podman.docker(&format!("inspect -f {{{{.NetworkSettings.Networks.app.IPAddress}}}} {name}"));
+    run_server(podman, "first", "--stop-timeout 0")?;
+    let before = address("first")?;
+
+    podman.docker("rename first second")?;
+    is_listed("second")?;
+    podman.docker("restart second")?;
+    ensure!(address("second")? == before, "the container has lost {before}");
+
+    podman.docker("stop second")?;
+    podman.docker("rename second third")?;
+    podman.docker("start third")?;
+    ensure!(address("third")? != before, "the container has kept {before}");
+    is_listed("third")
+}
+
+fn a_restart_brings_the_name_of_an_interface_back(cluster: &Cluster) -> Result<()> {
+    let host = cluster.booted(1);
+    let podman = host.podman();
+    let id = podman
+        .docker(&format!("run -d --net app:interface_name=net7 --name lost --stop-timeout 0 {IMAGE} sleep 1d"))?;
+
+    let call = json!({"container_id": id, "network": {"name": "app"}, "network_options": {"interface_name": "net7"}});
+    host.run(&format!("echo '{call}' | /usr/libexec/netavark/pontoon teardown /run/netns/lost"))?;
+    wait_for("the new interface", SOON, || podman.exec("lost", "ip address show eth0"))?;
+
+    podman.docker("restart lost")?;
+    podman.exec("lost", "ip address show net7").map(drop)
+}
+
+fn doctor_misses_a_wrong_mount(cluster: &Cluster) -> Result<()> {
+    let podman = cluster.podman(1);
+    let mount = "-v /run/pontoon-discovery:/run/pontoon-discovery:ro";
+    podman.docker(&format!("run -d --net none --name tool {mount} {IMAGE} sleep 1d"))?;
+    shows(cluster, 1, "doctor", |answer| !mentions(&answer["findings"], &["container tool"]))?;
+
+    // The manual's checks: the mount has the socket, and the container is on a network with discovery.
+    run_server(podman, "proxy", mount)?;
+    podman.exec("proxy", "test -S /run/pontoon-discovery/docker.sock")?;
+    Caller::new(podman.netns("proxy")?, podman.discovery_socket()).sees(&["lost", "proxy", "third"])
+}
+
+#[test]
+fn a_service_learns_of_a_stop_with_another_graphroot_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        let host = cluster.booted(0);
+        host.run(&format!("podman save -q -o /srv/image.tar {IMAGE}; systemctl stop podman.service"))?;
+        let storage = "driver = 'vfs'\nrunroot = '/run/containers/moved'\ngraphroot = '/var/lib/containers/moved'";
+        host.write("/etc/containers/storage.conf", &format!("[storage]\n{storage}\n"))?;
+        host.run("podman load -q -i /srv/image.tar")?;
+        create_network(cluster, "app", "")?;
+
+        // The periodic list could find one stop in time, but not two in a row.
+        for name in ["w1", "w2"] {
+            run_server(host.podman(), name, "-l pontoon.service=web --stop-signal CONT")?;
+            has_state(cluster, name, "ready")?;
+            elapse(LIST_PAUSE);
+            host.run(&format!("systemd-run --quiet podman stop -t 600 {name}"))?;
+            has_state(cluster, name, "stopping")?;
+        }
+        Ok(())
     })
 }
 

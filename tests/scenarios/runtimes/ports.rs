@@ -278,8 +278,14 @@ fn the_way_out_outlasts_networks_and_the_ipv6_switch_before_release() -> Result<
         more.add()?;
         assert_eq!(index()?, first);
 
+        let add_route = || web.netns.ip("route add 198.51.100.0/24 dev pontoon0");
+        add_route()?;
         web.call.run("DEL")?;
         assert_eq!(outside.sees(&web.netns, &OUTSIDE6.to_string(), 80)?, HOST6);
+
+        // docs/known-issues.md: the container must add its own route again.
+        assert_eq!(web.netns.run("ip", &["route", "show", "198.51.100.0/24"])?.trim(), "");
+        add_route()?;
         has_no_drift(cluster)?;
 
         web.netns.run("sysctl", &["-qw", "net.ipv6.conf.all.disable_ipv6=1"])?;

@@ -88,6 +88,14 @@ pub(super) fn udp_flows_leave_a_drained_backend(cluster: &Cluster, target: &Targ
     for flow in target.clone().only(Protocol::Udp).open()? {
         let first = flow.ask()?.server;
         cluster.cli(0).run(&format!("service drain web {first}"))?;
+
+        // docs/known-issues.md: a new socket does not depend on the search for old flows.
+        wait_for("new UDP flows to avoid the backend", SOON, || {
+            for new in target.clone().only(Protocol::Udp).open()? {
+                ensure!(new.ask()?.server != first, "{new:?} has got {first}");
+            }
+            Ok(())
+        })?;
         wait_for("the UDP flow to move", SOON, || {
             ensure!(flow.ask()?.server != first, "{flow:?} stays with {first}");
             Ok(())

@@ -277,7 +277,7 @@ fn a_line_with_pppoe_that_drops_fragments_lowers_the_mtu() -> Result<()> {
         })?;
         shows(cluster, 0, "status", |status| status["warnings"] == json!([]))?;
 
-        // The manual's way back.
+        // docs/known-issues.md: the MTU does not rise by itself.
         cluster.router().run("nft", &["delete table ip lab"])?;
         cluster.cli(0).run("network set app --mtu 1390")?;
         shows(cluster, 0, "node inspect h2", |answer| answer["node"]["node"]["path_mtus"] == json!({}))

@@ -51,6 +51,7 @@ fn check_container(log: &State, node: NodeId, container: &Container) -> Result<(
     let Container { name, labels, endpoint, is_running, error, .. } = container;
     ensure!(*is_running, "container {name} does not run: {error}");
 
+    // docs/known-issues.md: the majority's return completes a reconnection that its loss has interrupted.
     let own = endpoint.as_ref().with_context(|| format!("container {name} has no network"))?;
     let network = &own.network.name;
     let endpoint = log.endpoint_of_engine(node, &own.id).filter(|endpoint| endpoint.is_up());

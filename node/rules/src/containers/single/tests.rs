@@ -373,6 +373,29 @@ fn a_third_host_tells_of_a_takeover_by_a_dead_host() {
     }
 }
 
+/// docs/known-issues.md: the third host has missed the takeover, so only the order of the boots protects the data.
+#[test]
+fn after_a_takeover_without_a_witness_the_host_of_the_new_copy_must_boot_first() {
+    for (boots, serving) in [([3, 1, 2], &[1][..]), ([2, 3, 1], &[2])] {
+        let mut hosts = Hosts::new(3);
+        hosts.start(1);
+        hosts.host(1).outage = Some(Outage::HostDown);
+        hosts.host(3).outage = Some(Outage::HostDown);
+        hosts.start(2);
+        hosts.host(2).outage = Some(Outage::HostDown);
+
+        for host in &boots[..2] {
+            hosts.boot(*host);
+            hosts.settle();
+        }
+        assert_eq!(hosts.serving(), serving, "{boots:?}");
+
+        hosts.boot(boots[2]);
+        hosts.settle();
+        assert_eq!(hosts.serving(), [2], "{boots:?}");
+    }
+}
+
 #[test]
 fn a_chosen_container_serves_only_after_the_holder_has_stopped_serving() {
     let mut hosts = Hosts::new(2);
