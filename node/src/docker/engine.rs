@@ -370,9 +370,11 @@ impl Engine {
         let Some(mut stopped) = self.inspect(container).await?.filter(|found| !found.state.running) else {
             return Ok(());
         };
-        let Some(settings) = stopped.network_settings.networks.remove(network) else { return Ok(()) };
+        if !stopped.network_settings.networks.contains_key(network) {
+            return Ok(());
+        }
 
-        self.attach(container, network, settings).await
+        self.attach(container, network, stopped.take_settings(network)).await
     }
 
     /// Takes a container off a network.

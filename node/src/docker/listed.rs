@@ -167,7 +167,8 @@ pub(super) struct EndpointSettings {
     pub(super) prefix_length_ipv6: u8,
     #[serde(rename = "IPv6Gateway", skip_serializing)]
     pub(super) gateway_ipv6: String,
-    #[serde(skip_serializing)]
+    /// The MAC of the present run. [`Inspection::take_settings`] leaves only a MAC that the user has chosen.
+    #[serde(skip_serializing_if = "String::is_empty")]
     pub(super) mac_address: String,
 }
 
@@ -245,6 +246,8 @@ pub(super) struct Image {
 #[serde(rename_all = "PascalCase", default)]
 pub(super) struct Config {
     pub(super) hostname: String,
+    /// The MAC of `--mac-address`, for the network of `--network`. Version 29 lacks the field.
+    mac_address: String,
     /// Name of the image.
     pub(super) image: String,
     /// In seconds. Negative: no limit.
@@ -452,6 +455,20 @@ fn id_of(name: &str, networks: &[SeenNetwork]) -> String {
 }
 
 impl Inspection {
+    /// Returns the user's settings for a new connection to one of the container's networks.
+    pub(super) fn take_settings(&mut self, network: &str) -> Option<EndpointSettings> {
+        let mut settings = self.network_settings.networks.remove(network).flatten()?;
+
+        // The MAC of a running container can be the driver's, and then belongs to the old address.
+        if self.state.running {
+            settings.mac_address.clear();
+        }
+        if settings.mac_address.is_empty() && self.host_config.network_mode == network {
+            settings.mac_address.clone_from(&self.config.mac_address);
+        }
+        Some(settings)
+    }
+
     /// Returns the latest run. `shares_with` is an id or a name.
     pub(super) fn run(&self) -> ContainerRun {
         let started = self.state.started_at.parse::<Timestamp>().unwrap_or_default();

@@ -79,7 +79,7 @@ impl<'a> Reconnection<'a> {
         // The file of an interrupted move has settings that the engine has forgotten, so its entries win.
         for SeenContainer { id, name, .. } in containers {
             let inspection = engine.inspect(id).await?;
-            let settings = inspection.and_then(|mut found| found.network_settings.networks.remove(network)).flatten();
+            let settings = inspection.and_then(|mut found| found.take_settings(network));
             let detached = Detached { name: name.clone(), network: Some(network.to_owned()), settings };
             self.detached.entry(id.clone()).or_insert(detached);
         }

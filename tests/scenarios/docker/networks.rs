@@ -165,13 +165,16 @@ fn stopped_containers_keep_their_macs_when_their_network_comes_back_before_relea
             engine.docker("start stopped")?;
             engine.docker("stop -t 0 stopped")?;
             shows(cluster, host, "network inspect app", |answer| {
-                answer.to_string().matches("\"created\"").count() > host
+                answer["endpoints"].to_string().matches(r#""state":"stopped""#).count() == 1
             })?;
 
             engine.docker("network rm app")?;
-            shows(cluster, host, "status", |status| status["data_plane"]["drift"]["docker-container"] == 2)?;
+            // Only some engines bind a container that has never run to the network's id.
+            shows(cluster, host, "status", |status| {
+                status["data_plane"]["drift"]["docker-container"].as_u64() > Some(0)
+            })?;
             for (name, mac) in macs {
-                engine.docker(&format!("start {name}"))?;
+                wait_for(&format!("the start of {name}"), SOON, || engine.docker(&format!("start {name}")))?;
                 if !engine.exec(name, "ip addr show dev eth0")?.contains(&mac) {
                     lost.push(mac);
                 }
