@@ -198,6 +198,23 @@ fn boot_after(cluster: &mut Cluster, script: &str) -> Result<()> {
     cluster.boot(1)
 }
 
+/// docs/known-issues.md: Docker has the new network, but the daemon's record of it has not reached the disk.
+#[test]
+fn down_and_up_complete_a_network_whose_creation_a_power_cut_has_interrupted_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        knows_the_engines(cluster)?;
+        cluster.cut_power(0)?;
+        boot_after(cluster, r#"[ ! -d "$1/table" ] || cp -a "$1/table" "$1.table""#)?;
+
+        deploy(cluster, 1, "app", &json!([]))?;
+        boot_after(cluster, r#"[ ! -d "$1/table" ] || { rm -r "$1/table"; mv "$1.table" "$1/table"; }"#)?;
+
+        deploy_again(cluster, 1, "app")?;
+        run_on(cluster, 1, "app", "client", "")?;
+        reaches(cluster, 1, "client", "app1")
+    })
+}
+
 #[test]
 fn a_host_from_a_snapshot_starts_the_containers_of_an_earlier_false_pool_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {

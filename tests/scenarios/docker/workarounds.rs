@@ -4,11 +4,11 @@ use std::fs::File;
 use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Container, IMAGE};
+use pontoon_tests::lab::{ComposeVersion, Container, IMAGE, Project};
 use pontoon_tests::wait_for;
 
 use super::restarts::{TWO, placed, two_containers};
-use super::{CREATE, NEWEST, SOON, on_engines, reaches, run_on};
+use super::{CREATE, NEWEST, SOON, appears, disappears, on_engines, reaches, run_on};
 use crate::services::{items, shows};
 
 #[test]
@@ -80,5 +80,24 @@ fn down_and_up_bring_a_project_with_a_chosen_address_into_a_merged_network_befor
         }
         run_on(cluster, 1, "app", "fixed", "")?;
         reaches(cluster, 0, "c0", "fixed")
+    })
+}
+
+/// The test takes the two steps of Compose apart: the lookup of the network, and the start of the first container.
+#[test]
+fn a_second_up_creates_the_network_that_the_down_of_another_host_has_removed_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let services = format!("  web:\n    image: {IMAGE}\n    container_name: web\n");
+        let project = |host| Project::new(ComposeVersion::Newest, cluster.engine(host), "shop", &services);
+        project(0)?.run("up -d")?;
+        appears(cluster, 1, "shop_default")?;
+        let found = cluster.engine(1).docker("network inspect -f {{.Id}} shop_default")?;
+
+        project(0)?.run("down")?;
+        disappears(cluster, 1, "shop_default")?;
+        cluster.engine(1).refuses(&format!("run --rm --net {found} {IMAGE} true"), &["not found"])?;
+
+        project(1)?.run("up -d")?;
+        shows(cluster, 0, "network inspect shop_default", |answer| answer["endpoints"][0]["node_name"] == "h2")
     })
 }

@@ -76,6 +76,27 @@ fn the_suggestions_admit_the_next_job_without_a_name() -> Result<()> {
     })
 }
 
+/// docs/known-issues.md: the audit cannot name a container that has called and ended without the daemon.
+#[test]
+fn a_second_run_gets_the_suggestion_that_a_run_without_the_daemon_lacks_before_release() -> Result<()> {
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        prepare(cluster, cluster.engine(0))?;
+        cluster.engine(0).docker(&format!("run -d --net ci --name job {IMAGE}"))?;
+        let server = cluster.engine(0).docker("inspect -f {{.NetworkSettings.Networks.ci.IPAddress}} db")?;
+        let process = cluster.engine(0).docker("inspect -f {{.State.Pid}} job")?;
+
+        cluster.daemon(0).kill9()?;
+        cluster.engine(0).exec("job", &format!("wget -qO- {server}:8080"))?;
+        sh(cluster, &format!("kill -KILL {process}"))?;
+        cluster.daemon(0).up()?;
+        cluster.engine(0).docker("rm --force job")?;
+
+        run_job(cluster.engine(0), &["--name", "job"])?;
+        let [commands, _] = follow_suggestions(cluster)?;
+        run_job(cluster.engine(0), &["--name", "job"]).context(commands).map(drop)
+    })
+}
+
 #[test]
 fn the_suggestions_admit_the_next_hook_and_job_of_compose() -> Result<()> {
     with_far_side(&[EngineKind::NEWEST], |cluster, _| {

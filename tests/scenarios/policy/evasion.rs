@@ -96,12 +96,34 @@ fn replies_open_no_way_back_and_end_with_their_rule() -> Result<()> {
     with_servers(|cluster, web, servers| {
         servers.iter().try_for_each(|server| sysctl(&server.netns, LOW_PORTS))?;
         are_closed(&[(&servers[0], web), (&servers[1], web)]).context("a call from a port of the rule")?;
+        a_connected_socket_hears_only_its_server(web, servers)?;
         many_flows_hurt_no_other_client(cluster, web, &servers[1])?;
         // The client's replies match its own rule, and leave remembered flows. So this check comes late.
         allow(cluster, "alias=db", "web", SERVED)?;
         servers.iter().try_for_each(|server| answers(&server.to(&web.addresses)))?;
         a_removed_rule_stalls_busy_flows(cluster, web, servers)
     })
+}
+
+/// docs/known-issues.md: the policy admits a reply from each allowed server, so the socket must tell them apart.
+fn a_connected_socket_hears_only_its_server(web: &Member, servers: &[Member; 2]) -> Result<()> {
+    let bind = |member: &Member, port: u16| member.netns.enter(|| Ok(UdpSocket::bind((member.addresses[0], port))?));
+    let client = bind(web, 0)?;
+    let other = bind(&servers[0], 7500)?;
+    let asked = bind(&servers[1], 7500)?;
+    let mut buffer = [0; 16];
+
+    client.connect(asked.local_addr()?)?;
+    client.send(b"question")?;
+    asked.set_read_timeout(Some(SOON))?;
+    let (_, sender) = asked.recv_from(&mut buffer)?;
+
+    other.send_to(b"other", sender)?;
+    asked.send_to(b"asked", sender)?;
+    client.set_read_timeout(Some(SOON))?;
+    let length = client.recv(&mut buffer)?;
+    ensure!(&buffer[..length] == b"asked", "the client has got {:?}", &buffer[..length]);
+    Ok(())
 }
 
 /// Replies to the quiet client's low ports pass only if the hosts still remember new flows.
