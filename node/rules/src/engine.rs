@@ -324,7 +324,12 @@ impl EngineView<'_> {
                  the same name",
                 network.name
             );
-            plan.conflicts.push(ConflictKind::NetworkName.with(evidence, "remove one of the two networks"));
+            let removal = ShellCommand::new("docker network rm").arg(&network.name);
+            let cure = format!(
+                "remove one of the two networks; to use the cluster's, remove the containers of the local one, and run \
+                 {removal}"
+            );
+            plan.conflicts.push(ConflictKind::NetworkName.with(evidence, cure));
         } else if self.seen.needs_ipv4 && network.subnets.iter().all(|subnet| subnet.cidr.addr().is_ipv6()) {
             let evidence = format!("network {} has no IPv4", network.name);
             plan.conflicts.push(ConflictKind::NeedsIpv4.with(evidence, "upgrade this host to Docker 28 or later"));

@@ -77,7 +77,7 @@ pub fn notices(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<Notice> {
             ),
             format!(
                 "stop a copy and keep its volume, give each copy the label {SINGLE_LABEL}=true so that only one \
-                 serves, or mark replicas with {REPLICAS_LABEL}=true"
+                 serves, or mark replicas with {REPLICAS_LABEL}=true; a VOLUME of the image counts too"
             ),
         ));
     }
