@@ -23,6 +23,7 @@ use pontoon_proto::v1::admin_service_server::AdminServiceServer;
 use pontoon_proto::v1::balancer_service_server::BalancerServiceServer;
 use pontoon_proto::v1::cluster_service_server::ClusterServiceServer;
 use pontoon_proto::v1::connection_service_server::ConnectionServiceServer;
+use pontoon_proto::v1::container_service_server::ContainerServiceServer;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisServiceServer;
 use pontoon_proto::v1::endpoint_service_server::EndpointServiceServer;
 use pontoon_proto::v1::event_service_server::EventServiceServer;
@@ -53,6 +54,7 @@ use crate::api::access::Access;
 use crate::api::admin::Admins;
 use crate::api::cluster::Cluster;
 use crate::api::connections::Connections;
+use crate::api::containers::ContainerApi;
 use crate::api::doctor::Diagnosis;
 use crate::api::endpoint::Endpoints;
 use crate::api::events::Events;
@@ -457,6 +459,9 @@ pub async fn serve_admin(
         )
         .add_service(
             RuntimeServiceServer::new(Runtimes::new(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
+        )
+        .add_service(
+            ContainerServiceServer::new(ContainerApi(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST),
         )
         .add_service(TakeoverServiceServer::new(Takeovers(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))
         .add_service(WhyServiceServer::new(Explanations(daemon.clone())).max_decoding_message_size(MAX_ADMIN_REQUEST))

@@ -46,6 +46,7 @@ fn needs(path: &str) -> Needs {
         | ("AddressService", "ListAddresses")
         | ("WhyService", "Why")
         | ("ConnectionService", "ListConnections")
+        | ("ContainerService", "DescribeContainers")
         | ("NameService", "QueryName")
         | ("DiagnosisService", "Examine" | "Ping")
         | ("EventService", "StreamEvents")

@@ -6,7 +6,7 @@
 //! 2. `post`, `responder`, `status`
 //! 3. `why`
 //! 4. `warnings`
-//! 5. `admin`, `connections`, `endpoint`, `events`, `takeover`, `token`, `watch`
+//! 5. `admin`, `connections`, `containers`, `endpoint`, `events`, `takeover`, `token`, `watch`
 //! 6. `access`, `members`, `ping`, `repeat`, `stopped`, `tasks`, `voting`
 //!
 //! The services of the features are in their folders, and [`crate::serve`] lists all services.
@@ -15,6 +15,7 @@ pub(crate) mod access;
 pub mod admin;
 pub mod cluster;
 pub(crate) mod connections;
+pub(crate) mod containers;
 pub mod doctor;
 pub mod endpoint;
 pub(crate) mod events;

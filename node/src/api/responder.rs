@@ -68,6 +68,9 @@ async fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<V
     }
 
     Ok(match call.method.as_str() {
+        v1::DescribeContainersRequest::NAME => {
+            Some(super::containers::of_own_host(daemon, &member, request_of(call)?).await.encode_to_vec())
+        }
         v1::ListTakeoversRequest::NAME => {
             Some(v1::ListTakeoversResponse { takeovers: member.table().known_takeovers() }.encode_to_vec())
         }

@@ -90,6 +90,7 @@ pub(crate) mod simulated;
 mod start;
 mod starter;
 pub(crate) mod stored;
+pub(crate) mod summaries;
 mod sync;
 mod unattended;
 mod watcher;

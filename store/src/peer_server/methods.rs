@@ -11,6 +11,11 @@ pub trait NodeMethod: Message + Default {
     type Response: Message + Default;
 }
 
+impl NodeMethod for v1::DescribeContainersRequest {
+    const NAME: &str = "DescribeContainers";
+    type Response = v1::DescribeContainersResponse;
+}
+
 impl NodeMethod for v1::ListRivalsRequest {
     const NAME: &str = "ListRivals";
     type Response = v1::ListRivalsResponse;
