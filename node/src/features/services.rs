@@ -20,6 +20,7 @@
 //!   majority
 //! - `backends`: reads what the rules in a backend need from the kernel
 //! - `overflows`: warns of full tables
+//! - `listeners`: warns of published ports that lead to no program
 //! - `report`: writes the ports of this node
 //! - `declare`: on the leader, creates and removes what labels declare
 //! - `expose`: puts this host on a network
@@ -31,6 +32,7 @@ pub(crate) mod expose;
 pub(crate) mod exposure;
 mod facts;
 pub(crate) mod firewall;
+mod listeners;
 mod overflows;
 mod ports;
 mod repeat;
@@ -123,12 +125,13 @@ async fn run(services: Arc<Services>, member: Arc<Member>, names: KernelNames, t
     let writer = report::ServiceWriter::new(member.clone(), names.clone(), rounds.clone());
     let backends = backends::run(&member, rounds.clone());
     let overflows = overflows::run(&member, &names, rounds.clone());
+    let refusals = listeners::run(&member, rounds.clone());
     let listeners = dns::host::run(&member, &names, rounds);
 
     let mut ports = ports::Ports::default();
     let facts = facts::run(&member, &services.rounds, |wanted| ports.hold(wanted));
 
-    let all = async { tokio::join!(facts, repeat(task, writer), listeners, backends, overflows) };
+    let all = async { tokio::join!(facts, repeat(task, writer), listeners, backends, overflows, refusals) };
     member.unless_stopped(Box::pin(all)).await;
 }
 

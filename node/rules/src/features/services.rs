@@ -9,6 +9,7 @@
 //! - `own_address`: rules in a container with ports of `docker run -p`
 //! - `header_writes`: the same tables for a container in a user namespace
 //! - `overflows`: warnings about full tables of the kernel
+//! - `listeners`: warnings about backends that do not listen on the target of a port
 //! - `flows`: tracked connections that must leave their backend
 
 pub(crate) mod client;
@@ -17,6 +18,7 @@ mod header_writes;
 pub(crate) mod host;
 pub(crate) mod inbound;
 mod labels;
+mod listeners;
 mod overflows;
 pub(crate) mod own_address;
 mod projects;
@@ -31,6 +33,8 @@ pub use self::header_writes::{has_header_writes, without_header_writes};
 pub use self::host::{check_routes, is_port_of_runtime, wanted_ports};
 pub use self::inbound::{OVERFLOW_COUNTER, has_zones};
 pub use self::labels::{anticipate_ports, anticipate_ports_with_dead, declarations, declarations_with_dead, declarer};
+#[doc(hidden)]
+pub use self::listeners::PortBackend;
 pub use self::overflows::{Overflows, TableUse};
 pub(crate) use self::projects::{behind_port, port_refusal};
 pub use self::table::CALLED;
