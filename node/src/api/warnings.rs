@@ -190,7 +190,7 @@ pub(super) fn of_others(listed: &v1::ListWarningsResponse) -> impl Iterator<Item
 }
 
 /// Returns a warning for each failing task.
-pub(crate) fn of_tasks(daemon: &Daemon, tasks: &[v1::TaskStatus]) -> Vec<Warning> {
+pub(super) fn of_tasks(daemon: &Daemon, tasks: &[v1::TaskStatus]) -> Vec<Warning> {
     let has_engine = !daemon.engine.version().is_empty();
     let failing = tasks.iter().filter(|task| is_failing(task, has_engine));
 
@@ -214,7 +214,15 @@ fn is_failing(task: &v1::TaskStatus, has_engine: bool) -> bool {
 
 /// Returns the warning about a failing task. `has_engine`: the daemon is connected to Docker.
 fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
-    let evidence = format!("the background task {} fails: {}", task.name, task.last_error);
+    let v1::TaskStatus { name, last_error, .. } = task;
+    let purpose = match name.as_str() {
+        "docker" => "follow Docker's networks and containers",
+        podman::TASK => "follow podman's networks and containers",
+        "containers" => "tell the cluster about the containers of its host",
+        name if WRITING_TASKS.contains(&name) => "store a change",
+        _ => "finish a periodic job",
+    };
+    let evidence = format!("pontoond cannot {purpose} (task {name}): {last_error}");
 
     match &*task.name {
         "docker" if has_engine => {
@@ -229,7 +237,7 @@ fn of_task(task: &v1::TaskStatus, has_engine: bool) -> Warning {
 }
 
 /// Returns the texts of this node's own problems. Only they are about the firewall of this host.
-pub(super) fn own_texts(problems: &mut [v1::Problem]) -> impl Iterator<Item = &mut String> {
+pub(crate) fn own_texts(problems: &mut [v1::Problem]) -> impl Iterator<Item = &mut String> {
     let own = problems.iter_mut().filter(|problem| problem.node.is_empty());
     own.flat_map(|problem| [&mut problem.evidence, &mut problem.cure])
 }
@@ -244,7 +252,8 @@ fn stalled_replicas(state: &State, status: &StoreStatus) -> Vec<Warning> {
 
     let others = status.standing_still.iter().filter_map(|(id, missing)| {
         let name = &state.node_with_raft_id(*id).filter(|node| node.state == NodeState::Ready)?.name;
-        let evidence = format!("node {name}'s replica of the state does not advance, and lacks {missing} entries");
+        let evidence =
+            format!("node {name}'s copy of the cluster's data does not advance, and lacks {missing} entries");
         Some(Code::ReplicaStalled.with(evidence, format!("run pontoon doctor on {name}")))
     });
     own.chain(others).collect()
@@ -265,8 +274,7 @@ fn disk_space_warning(status: &StoreStatus, observes: bool) -> Option<Warning> {
 
 /// Returns a warning if the state is only in memory because of a full disk.
 fn in_memory(status: &StoreStatus) -> Option<Warning> {
-    let evidence =
-        "the replica of the state is only in memory, because the disk of the data folder is full. The log is complete";
+    let evidence = "this node's copy of the cluster's data is only in memory, because the disk of the data folder is full. The log is complete";
     let cure = "free some disk space, and pontoond writes the state again";
     status.in_memory.then(|| Code::StateInMemory.with(evidence, cure))
 }

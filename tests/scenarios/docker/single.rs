@@ -291,7 +291,10 @@ fn a_choice_during_a_cut_ends_the_open_connections(cluster: &Cluster, old: &Ledg
 
     new.serves(&BOTH, LATER)?;
     shows(cluster, 0, "events --filter event=overlap", |answer| {
-        mentions(&answer["events"], &["ledger-db-1 on h1 and its rival ledger-db-1 on h2 have both served from 20"])
+        mentions(
+            &answer["events"],
+            &["ledger-db-1 on h1 and its other copy ledger-db-1 on h2 have both served from 20"],
+        )
     })?;
 
     let writes = old.since(during_cut)?;

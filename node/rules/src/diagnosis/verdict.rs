@@ -70,11 +70,9 @@ pub fn verdict(reach: &Reach<'_>, condition: &Condition) -> Finding {
             Finding::ok(Check::Status, format!("{all} nodes are ready; {name} has the only vote"))
         }
         (all, 0) => Finding::ok(Check::Status, format!("all {all} nodes are ready")),
-        (_, 1) if reach.needs_voters() => {
-            warning("the cluster accepts changes, but tolerates no loss of a voter".into())
-        }
-        (_, 1) => warning("the cluster accepts changes, but has 1 problem".into()),
-        (_, problems) => warning(format!("the cluster accepts changes, but has {problems} problems")),
+        (_, 1) if reach.needs_voters() => warning("the cluster works, but tolerates no loss of a voter".into()),
+        (_, 1) => warning("the cluster works, but has 1 problem".into()),
+        (_, problems) => warning(format!("the cluster works, but has {problems} problems")),
     }
 }
 
@@ -298,7 +296,7 @@ impl Reach<'_> {
             (false, None) => return None,
         };
 
-        let cause = outage.map_or("its containers keep their leases", |outage| outage.cause());
+        let cause = outage.map_or("its containers keep their addresses", |outage| outage.cause());
         let cure = self.cure_for(node).unwrap_or_else(|| format!("bring {} back", node.name));
         Some(code.with(format!("node {} {what}: {cause}", node.name), cure))
     }

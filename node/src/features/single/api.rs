@@ -28,7 +28,7 @@ impl SingleService for Choices {
         let container = find(&member, &node, &request.get_ref().container)?;
 
         let choice = async move {
-            info!(container, "a user has chosen a container in place of its rivals");
+            info!(container, "a user has chosen a container in place of its other copies");
             rounds::choose(&member, &slot, &container).await?;
             Ok(v1::ChooseResponse { warnings: warnings(&member, &container), container, node })
         };
@@ -60,12 +60,12 @@ fn warnings(member: &Member, container: &str) -> Vec<String> {
     let silent = roles.excused_by(container).filter_map(|id| state.nodes.get(&id));
     let mut warnings: Vec<String> = silent
         .map(|node| {
-            format!("node {} does not answer: a rival there can serve that host's clients until it does", node.name)
+            format!("node {} does not answer: a copy there can serve that host's clients until it does", node.name)
         })
         .collect();
 
     if !roles.serves(container) {
-        warnings.push(format!("{container} does not serve yet, because a rival still does; see pontoon status"));
+        warnings.push(format!("{container} does not serve yet, because another copy still does; see pontoon status"));
     }
     warnings
 }

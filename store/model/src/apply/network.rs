@@ -338,8 +338,8 @@ impl Action for RemoveNetwork {
             return Err(Rejection::new(
                 Reason::NetworkInUse,
                 format!("network {} cannot be removed: {count} on it: {}", network.name, list(users.into_iter())),
-                "detach them, or remove the containers, first; what a host without its engine still has goes with the host \
-                 (pontoon leave --force)",
+                "first remove these containers (docker rm), or disconnect them (docker network disconnect, or pontoon detach \
+                 after pontoon attach); if Docker is gone from their host for good, run pontoon leave --force there",
             ));
         }
 

@@ -410,8 +410,8 @@ impl Action for RemoveNode {
             return Err(Rejection::new(
                 Reason::NodeInUse,
                 format!("node {} cannot be removed: it has {} endpoints: {users}", node.name, endpoints.len()),
-                "detach them, or remove the containers (docker rm), or use --force: if they still run, their addresses may be \
-                 given to others",
+                "remove these containers (docker rm, or pontoon detach after pontoon attach), or use --force: if they still \
+                 run, their addresses may be given to others",
             ));
         }
         if !force && change.state.nodes.len() == 1 {

@@ -99,7 +99,7 @@ fn without_holder(state: &State, phase: Phase, history: &History) -> (String, St
             "start the copy that has served last".to_owned(),
         ),
         _ if phase == Phase::Waiting => (
-            "the host of its rival has not confirmed the rival's end".to_owned(),
+            "the host of the other copy has not confirmed that copy's end".to_owned(),
             "wait for that host, which keeps the role for some seconds after a removal".to_owned(),
         ),
         _ => ("a host that may have taken over has not answered".to_owned(), OTHER_HOSTS_CURE.to_owned()),
@@ -164,7 +164,10 @@ pub(crate) fn overlaps(
         };
         let own = format!("container {name} on {}", node_name(state, me));
         let rival = format!("{} on {}", successor.container, node_name(state, NodeId(successor.node)));
-        Some((name.clone(), format!("{own} and its rival {rival} have both served {times}, each with its own data")))
+        Some((
+            name.clone(),
+            format!("{own} and its other copy {rival} have both served {times}, each with its own data"),
+        ))
     };
     after.containers.iter().filter_map(overlap).collect()
 }
@@ -192,7 +195,7 @@ pub fn notices(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<Notice> {
             )
         };
         if endpoint.owner() != Owner::Engine {
-            warnings.insert(without_effect("only the containers of Docker can wait", "remove the label"));
+            warnings.insert(without_effect("a container of pontoon attach cannot wait", "remove the label"));
         } else if Rival::of(state, endpoint).is_some_and(|own| own.is_unmanaged()) {
             warnings.insert(without_effect("a pontoond is too old", "see pontoon upgrade check"));
         } else if let Some(reason) = WaitReason::of(state, endpoint, dead) {

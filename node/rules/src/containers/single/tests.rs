@@ -610,7 +610,7 @@ fn a_copy_waits_for_a_silent_holder_whose_row_is_gone() {
     hosts.host(2).outage = Some(Outage::HostDown);
     hosts.start_cache(3);
 
-    let expected = "container db on node1 waits (pontoon.single), because the host of its rival has not confirmed";
+    let expected = "container db on node1 waits (pontoon.single), because the host of the other copy has not confirmed";
     assert!(hosts.warnings(1).starts_with(expected), "{}", hosts.warnings(1));
 }
 

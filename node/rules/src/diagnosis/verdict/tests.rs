@@ -74,12 +74,12 @@ impl Case {
 fn a_warning_never_says_that_all_nodes_are_ready() {
     let warned = |warnings| Condition { warnings, ..WELL };
     assert_eq!(Case::new(3, 3).line(WELL), "Ok: all 3 nodes are ready");
-    assert_eq!(Case::new(3, 3).line(warned(1)), "Warning: the cluster accepts changes, but has 1 problem");
-    assert_eq!(Case::new(2, 1).line(warned(2)), "Warning: the cluster accepts changes, but has 2 problems");
-    let fragile = "Warning: the cluster accepts changes, but tolerates no loss of a voter";
+    assert_eq!(Case::new(3, 3).line(warned(1)), "Warning: the cluster works, but has 1 problem");
+    assert_eq!(Case::new(2, 1).line(warned(2)), "Warning: the cluster works, but has 2 problems");
+    let fragile = "Warning: the cluster works, but tolerates no loss of a voter";
     assert_eq!(Case::new(3, 1).line(warned(1)), fragile);
     assert_eq!(Case::new(2, 1).line(WELL), "Ok: both nodes are ready; node1 has the only vote");
-    assert_eq!(Case::new(2, 1).line(warned(1)), "Warning: the cluster accepts changes, but has 1 problem");
+    assert_eq!(Case::new(2, 1).line(warned(1)), "Warning: the cluster works, but has 1 problem");
     for state in [NodeState::Down, NodeState::Joining] {
         assert_eq!(Case::new(3, 3).with_state(3, state).line(WELL), "Warning: 2 of 3 nodes are ready");
     }

@@ -384,7 +384,7 @@ fn two_copies_that_have_served_during_a_cut_leave_a_trace() {
     hosts.tell(2, 1);
     let found = overlaps(&hosts.view(1), NodeId(1), &before, &hosts.hosts[&1].roles, Timestamp(9_000));
 
-    let expected = "container db on node1 and its rival db on node2 have both served from 1970-01-01T00:00:05Z to \
+    let expected = "container db on node1 and its other copy db on node2 have both served from 1970-01-01T00:00:05Z to \
                     1970-01-01T00:00:09Z, each with its own data";
     assert_eq!(found, [("db".to_owned(), expected.to_owned())]);
 }
