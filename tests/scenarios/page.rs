@@ -104,11 +104,14 @@ fn it_shows_nodes_networks_leases_and_who_leads() -> Result<()> {
             ensure!(nodes.len() == 3 && nodes.iter().any(|row| row.starts_with("h2")), "{nodes:?}");
             has_row(
                 &table("/networks", "networks")?,
-                &["my-overlay 10.0.0.0/24 3 of 254 in use 65536 1450 running: 2"],
+                &["my-overlay 10.0.0.0/24 2 containers, room for 251 more 65536 1450 running: 2"],
             )?;
             has_row(&table("/network?name=my-overlay", "other-addresses")?, &["10.0.0.1 reserved gateway"])?;
             has_row(&rows(&page, "tasks")?, &["page running"])?;
-            ensure!(page.contains("1 of 1 voter; none may fail") && !page.contains("replica of this node"), "{page}");
+            ensure!(
+                page.contains("1 of 1 voter; none may fail") && !page.contains("own copy of the cluster"),
+                "{page}"
+            );
         }
         an_observer_follows_the_networks_of_other_hosts(cluster)
     })
@@ -136,7 +139,7 @@ fn without_quorum_it_shows_the_local_copy_and_says_so() -> Result<()> {
         cluster.daemon(leader).kill9()?;
         wait_for("the page to say so", SHOWN, || {
             let page = page_at(cluster, 1 - leader, "/networks")?;
-            ensure!(page.contains("replica of this node at index"), "{page}");
+            ensure!(page.contains("own copy of the cluster"), "{page}");
             has_row(&rows(&page, "networks")?, &["my-overlay"])
         })
     })

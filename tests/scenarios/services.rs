@@ -12,6 +12,7 @@ mod outages;
 mod projects;
 mod published;
 pub(crate) mod replacement;
+mod targets;
 pub(crate) mod traffic;
 
 use std::net::IpAddr;

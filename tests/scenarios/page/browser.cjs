@@ -109,7 +109,7 @@ const stories = {
     }
     assert.equal(await page.locator("#talk .wire").count(), 3);
     await shows(page, "#totals", "running: 5");
-    await shows(page, "#map .wires", "ms");
+    await shows(page, "#map .wires", /round trip .* ms/);
     await shows(page, ".verdict", "ok: ");
     await audit(page, "2-hosts");
     if (process.env.PONTOON_RECORD) {
@@ -130,6 +130,10 @@ const stories = {
       await shows(page, selector, text);
       await audit(page, link);
     }
+    await page.goto(ORIGIN);
+    await showsLive(page, "publish a wrong port", "#map", /81\/tcp refuses calls/, 40000);
+    await shows(page, ".warnings li", /A published port refuses calls.*target port 9.*Cure: correct/);
+    await audit(page, "wrong-port");
     await updateKeepsThePlace(page);
     await markupStaysText(page);
   },
@@ -139,7 +143,8 @@ const stories = {
     await showsLive(page, "cut h3", '#map a[href="/host?name=h3"]', /down/);
     await shows(page, "#map .container", /c3 node down/);
     await showsLive(page, "cut h2", "title", /^failure: the cluster has no leader/);
-    await shows(page, "#verdict", "replica of this node");
+    await shows(page, "#verdict", "own copy of the cluster");
+    await shows(page, ".warnings li", /A node is down.*node h3 is down.*Cure: start the host/);
     await audit(page, "no-majority");
     await showsLive(page, "heal all but one path", "#bad-paths", /broken (h2 → h3|h3 → h2)/, 30000);
     await audit(page, "broken-path");

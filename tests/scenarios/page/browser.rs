@@ -101,6 +101,7 @@ fn a_compose_project_is_live_searchable_and_accessible() -> Result<()> {
                 "refuse a connection" => {
                     fails_with(cluster.engine(0).exec("shop-web-1", "nc -w 1 db 5432"), "timed out")?;
                 }
+                "publish a wrong port" => drop(cluster.cli(0).run("publish add api 81:9")?),
                 "stop db" => drop(cluster.engine(1).docker("stop -t 0 shop-db-1")?),
                 _ => bail!("unknown action"),
             }

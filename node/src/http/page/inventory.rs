@@ -5,8 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use ipnet::IpNet;
 use pontoon_proto::{ShortName, v1};
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::named_networks;
 use pontoon_rules::features::policy::Policy;
+use pontoon_rules::features::services::PortBackend;
 use pontoon_store::codec::lease_state;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Endpoint, Lease, Network, Subnet};
@@ -95,6 +97,9 @@ pub(super) struct NetworkItem {
 #[derive(Debug)]
 pub(super) struct SubnetUsage {
     pub(super) cidr: IpNet,
+    /// Addresses of running and stopped containers.
+    pub(super) containers: usize,
+    /// All addresses that are not free, with those of the gateway, of services and of hosts.
     pub(super) used: u128,
     pub(super) size: u128,
 }
@@ -150,6 +155,30 @@ impl Inventory {
         Self { hosts, networks, services, containers, leases }
     }
 
+    /// Marks the services with a published port that refuses calls. Only the hosts of the backends know that.
+    pub(super) fn mark_refusals(&mut self, problems: &[v1::Problem]) {
+        let refusals = Vec::from_iter(problems.iter().filter(|problem| problem.code == Code::PortRefuses.name()));
+
+        for item in self.services.iter_mut().filter(|item| item.view.ready > 0) {
+            let subject = PortBackend::subject(&format!("{}.{}", item.service.name, item.view.network_name));
+            let refusing = |published: &v1::PublishedPort| {
+                let start = format!("{subject}{}:", published.port);
+                refusals.iter().filter(|problem| problem.evidence.starts_with(&start)).count()
+            };
+
+            // Each backend has its own warning.
+            let worst = item.service.published.iter().map(|published| (refusing(published), &published.port)).max();
+            item.badge = match worst {
+                None | Some((0, _)) => continue,
+                Some((count, port)) if count < item.view.ready as usize => {
+                    Tone::Impaired.badge(format!("{port} refuses some calls"))
+                }
+                Some((_, port)) => Tone::Down.badge(format!("{port} refuses calls")),
+            };
+        }
+        self.services.sort_by_key(|service| service.badge.tone);
+    }
+
     pub(super) fn host(&self, id: u64) -> Option<&HostItem> {
         self.hosts.iter().find(|host| host.node.id == id)
     }
@@ -171,8 +200,8 @@ impl SubnetUsage {
     /// Returns a warning from 90 %.
     pub(super) fn shortage(&self) -> Option<Badge> {
         match self.size.saturating_sub(self.used) {
-            0 => Some(Tone::Down.badge("full")),
-            free if free <= self.size / 10 => Some(Tone::Impaired.badge("nearly full")),
+            0 => Some(Tone::Down.badge("no free address")),
+            free if free <= self.size / 10 => Some(Tone::Impaired.badge("few free addresses")),
             _ => None,
         }
     }
@@ -240,12 +269,15 @@ fn leases_without_container(state: &State) -> Vec<v1::LeaseView> {
 
 fn subnet_usage(state: &State, network: &Network, subnet: &Subnet) -> SubnetUsage {
     let range = subnet.ip_range.unwrap_or(subnet.cidr);
-    let used = state
-        .leases_of_network(network.id)
-        .filter(|lease| range.contains(&lease.address))
-        .filter(|lease| !matches!(lease_state(lease, state.clock), v1::LeaseState::Free | v1::LeaseState::Spare))
-        .count();
-    SubnetUsage { cidr: subnet.cidr, used: used as u128, size: subnet.size() }
+    let is_used = |lease: &&Lease| {
+        range.contains(&lease.address)
+            && !matches!(lease_state(lease, state.clock), v1::LeaseState::Free | v1::LeaseState::Spare)
+    };
+    let used = state.leases_of_network(network.id).filter(is_used).count();
+
+    let addresses = state.containers_of_network(network.id).flat_map(|endpoint| &endpoint.addresses);
+    let containers = addresses.filter(|address| subnet.cidr.contains(*address)).count();
+    SubnetUsage { cidr: subnet.cidr, containers, used: used as u128, size: subnet.size() }
 }
 
 fn service(mut view: v1::ServiceView) -> Option<ServiceItem> {

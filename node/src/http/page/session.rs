@@ -120,9 +120,9 @@ struct CachedResults {
 #[derive(Default)]
 struct TranslatedWarnings {
     /// Warnings as the status has them.
-    plain: Vec<String>,
+    plain: Vec<v1::Problem>,
     /// Warnings with the commands of this host's firewall.
-    fitted: Vec<String>,
+    fitted: Vec<v1::Problem>,
 }
 
 impl Session {
@@ -157,8 +157,7 @@ impl Session {
         );
 
         let (mut status, _) = status::describe(daemon, Some(&member), &answers);
-        status.warnings = self.fit_to_firewall(&member, std::mem::take(&mut status.warnings)).await;
-        status.warnings.extend(warnings::of_tasks(daemon, &status.tasks).into_iter().map(|warning| warning.text()));
+        status.problems = self.fit_to_firewall(&member, std::mem::take(&mut status.problems)).await;
 
         let fetch_gap = fetched.as_ref().map(|basis| basis.of(&basis.state(&member)).reason);
         let gap = match fetch_gap {
@@ -167,7 +166,8 @@ impl Session {
             _ => None,
         };
 
-        let inventory = list_objects(&member, fetched.as_deref(), &status.members);
+        let mut inventory = list_objects(&member, fetched.as_deref(), &status.members);
+        inventory.mark_refusals(&status.problems);
         Snapshot { node, status, inventory, gap }
     }
 
@@ -187,10 +187,10 @@ impl Session {
     }
 
     /// Returns the warnings with the commands of this host's firewall. Translates only after a change of the warnings.
-    async fn fit_to_firewall(&self, member: &Member, plain: Vec<String>) -> Vec<String> {
+    async fn fit_to_firewall(&self, member: &Member, plain: Vec<v1::Problem>) -> Vec<v1::Problem> {
         if self.results.warnings.lock().plain != plain {
             let mut fitted = plain.clone();
-            advice::fit_to_firewall(member, fitted.iter_mut().collect()).await;
+            advice::fit_to_firewall(member, warnings::own_texts(&mut fitted).collect()).await;
             *self.results.warnings.lock() = TranslatedWarnings { plain, fitted };
         }
         self.results.warnings.lock().fitted.clone()

@@ -8,6 +8,8 @@ use std::time::Instant;
 
 use pontoon_proto::v1;
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::diagnosis::warnings::Code;
+use pontoon_rules::features::services::PortBackend;
 use pontoon_store::model::command::{Command, Outcome};
 use pontoon_store::model::container::Health;
 use pontoon_store::model::discovery::{ListedContainer, Listing};
@@ -24,7 +26,7 @@ use pontoon_store::model::time::Timestamp;
 use pontoon_store::model::workload::Workload;
 
 use super::FILES;
-use super::inventory::Inventory;
+use super::inventory::{Inventory, Tone};
 use super::route::{Location, Screen};
 use super::view::{Examination, NetworkDrops, PageDiagnostics, PageView, RenderedPage, Snapshot};
 use crate::api::connections::Survey;
@@ -115,7 +117,7 @@ fn snapshot(state: &State) -> Snapshot {
         paths: paths
             .filter(|path| ids.len() <= 16 || path.from == own || path.state() == v1::PathState::Broken)
             .collect(),
-        warnings: vec![format!("node n{} is down: its host does not answer", ids.len())],
+        problems: vec![Code::NodeDown.with(format!("node n{} is down", ids.len()), "start its host").into()],
         verdict: Some(v1::Verdict { level: v1::Level::Warning.into(), summary, cure: String::new() }),
         ..Default::default()
     };
@@ -203,12 +205,35 @@ fn shows(html: &str, parts: &[&str]) {
 fn the_verdict_comes_first_and_only_a_working_container_is_green() {
     let html = page(&snapshot(&cluster(2, 1, 5)), "/");
     let verdict = "warning: 1 of 2 nodes are ready";
-    shows(&html, &[&format!("<title>{verdict}"), verdict, "node n2 is down", "<h2>Map", "10.1.0.0/24", "7 of 254"]);
+    shows(&html, &[&format!("<title>{verdict}"), verdict, "<h2>Map", "10.1.0.0/24", "5 containers, room for 247 more"]);
+    shows(&html, &["<b>A node is down</b>", "<p>node n2 is down</p>", "Cure: </b>start its host", "<h2>Map"]);
+    shows(&html, &["· learner", "<b>learner</b>: has a copy"]);
     shows(&html, &["1 of 5 ready", "<h2>Events", "<h2>Policy drops", "5432/tcp", "1 of 1 voter; none may fail"]);
     for (n, tone, text) in
         [(1, "down", "unhealthy"), (2, "down", "node down"), (3, "idle", "stopped"), (5, "up", "running")]
     {
         shows(&html, &[&format!(r#"<b>web-{n}</b> <span class="state {tone}">{text}<"#)]);
+    }
+}
+
+#[test]
+fn a_service_whose_port_refuses_calls_is_not_green() {
+    let evidence = format!("{}443/tcp: web-1", PortBackend::subject("web.app1"));
+    let refusal = v1::Problem::from(Code::PortRefuses.with(evidence, ""));
+
+    for (refusals, badge) in [
+        (0, r#"up">2 of 2 ready"#),
+        (1, r#"impaired">443/tcp refuses some calls"#),
+        (2, r#"down">443/tcp refuses calls"#),
+    ] {
+        let mut snapshot = snapshot(&cluster(2, 1, 0));
+        let item = &mut snapshot.inventory.services[0];
+        item.service.published = vec![v1::PublishedPort { port: "443/tcp".into(), ..Default::default() }];
+        item.view.ready = 2;
+        item.badge = Tone::Up.badge("2 of 2 ready");
+
+        snapshot.inventory.mark_refusals(&vec![refusal.clone(); refusals]);
+        shows(&page(&snapshot, "/services"), &[badge]);
     }
 }
 
@@ -261,7 +286,7 @@ fn every_link_leads_to_a_page_and_names_stay_text() {
     }
     share_labels(&mut state, "hunter2");
     let mut snapshot = Snapshot { gap: Some(evil.into()), ..snapshot(&state) };
-    snapshot.status.warnings = vec![evil.into()];
+    snapshot.status.problems = vec![Code::HostSetup.with(evil, evil).into()];
     let mut open = vec![Screen::Search.link(&[("q", evil)])];
     let mut seen = BTreeSet::from_iter(FILES.iter().map(|file| file.path.to_owned()));
     while let Some(address) = open.pop() {
@@ -309,7 +334,7 @@ fn spares_are_folded_away_and_count_as_free() {
     let leases = state.leases.values_mut().filter(|lease| lease.endpoint.is_some());
     leases.for_each(|lease| lease.state = LeaseState::Spare);
     let html = page(&snapshot(&state), "/network?name=app1");
-    shows(&html, &["2 of 254", "<summary>1 spare for", "10.1.0.2"]);
+    shows(&html, &["0 containers, room for 252 more", "<summary>1 spare for", "10.1.0.2"]);
     assert!(!html.contains("<h2>Containers"), "{html}");
 }
 
@@ -331,7 +356,14 @@ fn large_clusters_are_grouped_and_paged() {
         if hosts == 100 {
             shows(
                 &first,
-                &["5000 containers", "node down: 50", "<b>n100<", "88 more hosts", "nearly full", "12 more networks"],
+                &[
+                    "5000 containers",
+                    "node down: 50",
+                    "<b>n100<",
+                    "88 more hosts",
+                    "few free addresses",
+                    "12 more networks",
+                ],
             );
             shows(&page(&snapshot, "/containers?containers=x"), &["unhealthy", "1 to 50 of 5000", "containers=2#"]);
             shows(

@@ -6,6 +6,7 @@ mod objects;
 mod overview;
 mod parts;
 mod paths;
+mod problems;
 mod reports;
 mod search;
 mod talk;
@@ -18,12 +19,10 @@ use pontoon_proto::{ShortName, printable, v1};
 use super::inventory::{Inventory, Tone};
 use super::route::{Location, Screen};
 use crate::api::connections::Survey;
-use parts::{counted, fold, is_blank, time};
+use parts::{is_blank, time};
 
 /// Interval of the reloads in a browser without scripts, in seconds.
 const RELOAD_S: u32 = 5;
-/// Number of warnings that the overview shows unfolded.
-const OPEN_WARNINGS: usize = 4;
 /// Pages in the navigation.
 const TABS: [(Screen, &str); 7] = [
     (Screen::Overview, "Overview"),
@@ -40,7 +39,6 @@ const TABS: [(Screen, &str); 7] = [
 pub(super) struct Snapshot {
     /// Name of this node.
     pub(super) node: String,
-    /// Status. The warnings include the failing tasks.
     pub(super) status: v1::StatusResponse,
     pub(super) inventory: Inventory,
     /// Reason why the objects may be outdated or incomplete.
@@ -170,28 +168,19 @@ impl<'a> PageView<'a> {
         }
     }
 
-    /// Renders the verdict with its cure, and the warnings that do not repeat the cure.
+    /// Renders the verdict with its cure, and the warnings.
     fn verdict(&self, verdict: &v1::Verdict, line: &str) -> Markup {
-        let status = self.status;
-        let repeats_cure = |warning: &str| !verdict.cure.is_empty() && warning.contains(&verdict.cure);
-        let warnings = Vec::from_iter(status.warnings.iter().filter(|warning| !repeats_cure(warning)));
-
-        let max_open = if self.location.screen == Screen::Overview { OPEN_WARNINGS } else { 0 };
-        let (open, folded) = warnings.split_at(max_open.min(warnings.len()));
-        let summary = counted(folded.len(), if open.is_empty() { "warning" } else { "more warning" });
-
         html! {
             section id="verdict" class=(Tone::from(verdict.level())) {
                 p.verdict role="status" { (line) }
                 @if !verdict.cure.is_empty() { p { b { "Cure: " } (verdict.cure) } }
                 @if let Some(gap) = self.gap {
                     p {
-                        "This page shows the replica of this node at index " (status.applied_index) ", written "
-                        (time(status.applied_ms)) ". Changes may be missing: " (gap) ". Containers keep their network."
+                        "This page shows this host's own copy of the cluster's data, last changed "
+                        (time(self.status.applied_ms)) ". Changes may be missing: " (gap) ". Containers keep their network."
                     }
                 }
-                @if !open.is_empty() { (warning_list(open)) }
-                @if !folded.is_empty() { (fold("warnings", &summary, warning_list(folded))) }
+                (self.problems(&verdict.cure))
             }
         }
     }
@@ -205,7 +194,9 @@ impl<'a> PageView<'a> {
             Screen::Doctor => self.findings(),
             _ if self.status.cluster_id.is_empty() => self.no_cluster(),
             Screen::Overview => self.overview(),
-            Screen::Hosts => html! { (self.hosts(&inventory.hosts)) (self.paths(None)) (self.tunnels()) },
+            Screen::Hosts => {
+                html! { (self.hosts(&inventory.hosts)) (self.roles()) (self.paths(None)) (self.tunnels()) }
+            }
             Screen::Networks => or_notice(self.networks(&inventory.networks), map::NO_NETWORK),
             Screen::Services => or_notice(
                 self.services(&inventory.services),
@@ -239,10 +230,6 @@ impl<'a> PageView<'a> {
             (self.events())
         }
     }
-}
-
-fn warning_list(warnings: &[&String]) -> Markup {
-    html! { ul.warnings { @for warning in warnings { li { (warning) } } } }
 }
 
 /// Returns a list, or a notice in place of an empty list.

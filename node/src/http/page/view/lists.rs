@@ -9,28 +9,47 @@ use super::PageView;
 use super::parts::{LinkTo, cells, counted, fold, joined, lines, tally, time};
 use crate::http::page::inventory::{ContainerItem, HostItem, NetworkItem, ServiceItem, Tone};
 
+/// Roles of the hosts, each with the words that explain the role.
+const ROLES: [(&str, &str); 4] = [
+    ("leader", "orders the changes of the cluster"),
+    ("voter", "confirms each change"),
+    ("learner", "has a copy of the cluster's data, but no vote"),
+    ("observer", "has only the data that its containers need, and no vote"),
+];
+
 impl<'a> PageView<'a> {
+    /// Explains the roles that the hosts have.
+    pub(super) fn roles(&self) -> Markup {
+        let present = ROLES.iter().filter(|(role, _)| self.inventory.hosts.iter().any(|host| host.role == *role));
+        html! { p.more id="roles" { small { @for (role, meaning) in present { b { (role) } ": " (meaning) ". " } } } }
+    }
+
     pub(super) fn hosts(&self, hosts: impl IntoIterator<Item = &'a HostItem>) -> Markup {
         let mut hosts = Vec::from_iter(hosts);
         hosts.sort_by_key(|host| host.badge.tone);
 
-        self.list("Hosts", ["Name", "State", "Role", "Address", "VTEP", "Version", "Containers"], hosts, |host| {
-            let node = &host.node;
-            let containers = conditions(&self.inventory.containers_of(host));
-            cells![
-                LinkTo::Host(&node.name),
-                host.badge,
-                host.role,
-                node.advertise,
-                node.data_addr,
-                node.version,
-                containers
-            ]
-        })
+        self.list(
+            "Hosts",
+            ["Name", "State", "Role", "Address", "Address for containers", "Version", "Containers"],
+            hosts,
+            |host| {
+                let node = &host.node;
+                let containers = conditions(&self.inventory.containers_of(host));
+                cells![
+                    LinkTo::Host(&node.name),
+                    host.badge,
+                    host.role,
+                    node.advertise,
+                    node.data_addr,
+                    node.version,
+                    containers
+                ]
+            },
+        )
     }
 
     pub(super) fn networks(&self, networks: impl IntoIterator<Item = &'a NetworkItem>) -> Markup {
-        self.list("Networks", ["Name", "Subnets", "VNI", "MTU", "Options", "Containers"], networks, |item| {
+        self.list("Networks", ["Name", "Subnets", "VXLAN id", "MTU", "Options", "Containers"], networks, |item| {
             let network = &item.network;
             let containers = conditions(&self.inventory.containers_on(item));
             cells![
@@ -129,7 +148,7 @@ impl<'a> PageView<'a> {
             ]
         });
 
-        fold("tasks", &counted(tasks.len(), "background task"), list)
+        fold("tasks", &format!("{} of pontoond", counted(tasks.len(), "task")), list)
     }
 }
 

@@ -35,6 +35,7 @@ impl PageView<'_> {
         let map = html! {
             @if !self.inventory.containers.is_empty() { (self.talk(None)) }
             (self.fleet())
+            (self.roles())
             (self.bad_paths())
             @for network in networks.iter().take(MAX_BANDS) { (self.band(network)) }
             @if networks.is_empty() { p.more.quiet { (NO_NETWORK) } }
@@ -168,7 +169,7 @@ fn host_chip(host: &HostItem) -> Markup {
 fn service_chip(ServiceItem { service, view, badge }: &ServiceItem) -> Markup {
     let note = html! {
         "service " (joined(service.addresses.first()))
-        @if let Some(published) = service.published.first() { " · " (published.port) }
+        @if let Some(published) = service.published.first() { " · port " (published.port) }
     };
     chip("service", LinkTo::Service { network: &view.network_name, name: &service.name }, badge, note)
 }

@@ -16,7 +16,7 @@ impl PageView<'_> {
             ("State", badge),
             ("Role", role),
             ("Address", &node.advertise),
-            ("VTEP", &node.data_addr),
+            ("Address for containers", &node.data_addr),
             ("MTU", &joined(Some(node.underlay_mtu).filter(|mtu| *mtu > 0))),
             ("Version", &node.version),
             ("Engine", &node.engine),
@@ -31,6 +31,7 @@ impl PageView<'_> {
 
         Some(html! {
             (head("Host", name, facts))
+            (self.roles())
             (self.containers(self.inventory.containers_of(host)))
             (self.paths(Some(node.id)))
             (self.events())
@@ -47,7 +48,7 @@ impl PageView<'_> {
             ("Subnets", &lines(&item.usage)),
             ("Options", &options(item)),
             ("MTU", &network.mtu),
-            ("VNI", &network.vni),
+            ("VXLAN id", &network.vni),
             ("Labels", &lines(pairs(&network.labels))),
             ("Created", &time(network.created_ms)),
             ("Id", &network.id),

@@ -66,7 +66,7 @@ impl PageView<'_> {
             ("Cluster", &status.cluster_id),
             ("This node", &LinkTo::Host(self.node)),
         ]);
-        fold("cluster", &format!("Quorum: {} of {voters}; {margin}", status.quorum), facts)
+        fold("cluster", &format!("A change of the cluster needs {} of {voters}; {margin}", status.quorum), facts)
     }
 }
 
@@ -77,7 +77,7 @@ fn total(screen: Screen, count: &str, conditions: Markup) -> Markup {
 /// Returns the condition of the network's fullest subnet.
 fn network_condition(network: &NetworkItem) -> Badge {
     let worst = network.usage.iter().filter_map(SubnetUsage::shortage).min();
-    worst.unwrap_or_else(|| Tone::Up.badge("with room"))
+    worst.unwrap_or_else(|| Tone::Up.badge("ok"))
 }
 
 /// Returns the condition of a service without its numbers, so that the totals can count equal conditions.

@@ -39,12 +39,12 @@ impl Render for SubnetUsage {
                 (self.cidr) " "
                 // The size of a usual IPv6 subnet has twenty digits, and never runs out.
                 @if self.size > u128::from(u32::MAX) {
-                    small { (self.used) " in use" }
+                    small { (counted(self.containers, "container")) }
                 } @else {
                     // Rounded up, so that a single address is visible.
                     @let percent = (100 * self.used).div_ceil(self.size.max(1));
                     svg.gauge aria-hidden="true" { rect height="100%" width={ (percent) "%" } {} }
-                    " " small { (self.used) " of " (self.size) " in use" }
+                    " " small { (counted(self.containers, "container")) ", room for " (self.size.saturating_sub(self.used)) " more" }
                 }
                 @if let Some(shortage) = self.shortage() { " " (shortage) }
             }

@@ -220,7 +220,7 @@ fn round_trip(path: &v1::HostPath) -> Option<String> {
 /// Returns the text on a wire: the round-trip time of a healthy path, and otherwise its state.
 fn caption(path: &v1::HostPath) -> String {
     match round_trip(path) {
-        Some(time) if path.state() == v1::PathState::Ok => time,
+        Some(time) if path.state() == v1::PathState::Ok => format!("round trip {time}"),
         _ => badge(path).text,
     }
 }

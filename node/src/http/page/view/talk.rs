@@ -55,8 +55,8 @@ impl PageView<'_> {
                     }
                 }
                 p { small {
-                    @if drawn.is_empty() { "No connections" } @else { "Connections" }
-                    " of the last minute, without resets, most UDP and the way out. "
+                    @if drawn.is_empty() { "No connections" } @else { "Each line has the port × the number of connections" }
+                    " of the last minute. Reset connections, most UDP and calls to the outside do not count. "
                     @if let Some(warning) = survey.listed.warnings.first() { "Incomplete: " (warning) "." }
                 } }
             }
