@@ -7,11 +7,14 @@ mod daemon;
 mod events;
 mod examples;
 mod filter;
-mod filter_keys;
+mod groups;
 mod habits;
+mod list;
+pub(crate) mod lists;
 mod node;
 mod policy;
 mod service;
+mod template;
 mod token;
 mod value;
 
@@ -35,11 +38,13 @@ pub(crate) use cluster::{
     BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, ResetArgs,
     RestoreArgs, Setting, StatusArgs,
 };
-pub(crate) use events::EventsArgs;
-pub(crate) use filter::accepts;
+pub(crate) use events::{EVENTS, EventsArgs};
+pub(crate) use filter::{Facts, LABEL, Sieve, label_facts, port_facts};
+pub(crate) use list::{ListOptions, Schema};
 pub(crate) use node::{LabelChange, NodeCommand};
 pub(crate) use policy::{AllowArgs, PolicyCommand};
 pub(crate) use service::{CreateServiceArgs, DrainArgs, ExposeArgs, PublishCommand, ServiceCommand};
+pub(crate) use template::{Format, Layout, Template};
 pub(crate) use token::TokenCommand;
 pub(crate) use value::{Pair, map};
 
@@ -56,7 +61,7 @@ pub(crate) struct Cli {
 impl Cli {
     /// Returns the commands with their help.
     pub(crate) fn help() -> clap::Command {
-        examples::with_examples(Self::command(), "")
+        groups::with_groups(examples::with_examples(Self::command(), ""))
     }
 
     /// Parses a command line.
@@ -77,13 +82,17 @@ impl Cli {
 
     fn read_with_habits(mut words: Vec<OsString>) -> Result<Self, clap::Error> {
         // clap reports only the first error, and a command line can have several habits.
-        let cli = loop {
+        let mut cli = loop {
             match Self::help().try_get_matches_from(&words) {
                 Ok(matches) => break Self::from_arg_matches(&matches)?,
                 Err(error) => words = habits::translated(&words, &error).ok_or(error)?,
             }
         };
 
+        if let Some(Layout::Output(format)) = cli.global.format {
+            cli.global.output = format;
+            cli.global.format = None;
+        }
         cli.check().map(|()| cli)
     }
 
@@ -109,12 +118,56 @@ impl Cli {
                 twice(keys.iter()).map(|key| format!("{key} is set twice"))
             }
             Command::Join(JoinArgs { token: JoinWith::Wrong(error), .. }) => Some(error.to_string()),
-            command => twice(filter_keys::of(command).iter()).map(|key| format!("the list is filtered by {key} twice")),
+            // The daemon selects the leases, and takes one value for each key.
+            Command::Lease(LeaseCommand::Ls { network, node, state, list, .. }) => {
+                let options = [("network", network.is_some()), ("node", node.is_some()), ("state", state.is_some())];
+                let given = Vec::from_iter(options.iter().filter(|(_, given)| *given).map(|(key, _)| key.to_string()));
+                let keys = given.iter().chain(list.filters.iter().map(|filter| &filter.key));
+                twice(keys).map(|key| format!("the list is filtered by {key} twice"))
+            }
+            _ => None,
         };
 
-        match wrong {
+        match wrong.or_else(|| self.template_conflict().map(str::to_owned)) {
             Some(message) => Err(Self::command().error(ErrorKind::ValueValidation, message)),
             None => Ok(()),
+        }
+    }
+
+    /// Returns the reason why the template of `--format` would have no effect.
+    fn template_conflict(&self) -> Option<&'static str> {
+        self.global.format.as_ref()?;
+        match self.command.list_options() {
+            None => Some("only a list takes a template: use --format table, json or yaml"),
+            Some(options) if options.quiet => Some("use either --quiet or a template of --format"),
+            Some(_) if self.global.output != Format::Table => Some("use either --output or a template of --format"),
+            Some(_) => None,
+        }
+    }
+}
+
+impl Command {
+    /// Returns the options of a command that prints a list.
+    fn list_options(&self) -> Option<&ListOptions> {
+        match self {
+            Self::Ps(PsArgs { list, .. })
+            | Self::Events(EventsArgs { list, .. })
+            | Self::Connections(ConnectionsArgs { list, .. })
+            | Self::Audit(AuditArgs { list, .. })
+            | Self::Expose(ExposeArgs { list, network: None, .. })
+            | Self::Network(NetworkCommand::Ls { list, .. })
+            | Self::Node(NodeCommand::Ls { list, .. })
+            | Self::Lease(LeaseCommand::Ls { list, .. })
+            | Self::Token(TokenCommand::Ls { list, .. })
+            | Self::Admin(AdminCommand::Cert(CertCommand::Ls { list, .. }))
+            | Self::Context(ContextCommand::Ls(list))
+            | Self::Service(ServiceCommand::Ls(ListArgs { list, .. }))
+            | Self::Publish(PublishCommand::Ls(ListArgs { list, .. }))
+            | Self::Address(AddressCommand::Ls(ListArgs { list, .. }))
+            | Self::Policy(PolicyCommand::Ls { list, .. } | PolicyCommand::Drops { list, suggest: false, .. }) => {
+                Some(list)
+            }
+            _ => None,
         }
     }
 }
@@ -137,22 +190,14 @@ pub(crate) struct Global {
     #[arg(short, long, global = true, value_name = "CONTEXT", conflicts_with = "host")]
     pub(crate) context: Option<String>,
     /// Output format
-    #[arg(short, long, alias = "format", global = true, value_name = "FORMAT", default_value = "table", value_parser = one_of::<Format>())]
+    #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table", value_parser = one_of::<Format>())]
     pub(crate) output: Format,
+    /// Same as --output; a list also takes a template, as in Docker
+    #[arg(long, global = true, value_name = "FORMAT", value_parser = Layout::parse)]
+    pub(crate) format: Option<Layout>,
     /// Maximum time to wait for an answer, such as 500ms, 30s, 2m [default: 10s; 60s for slow commands]
     #[arg(long, global = true, value_name = "DURATION", value_parser = duration)]
     pub(crate) timeout: Option<Duration>,
-}
-
-/// Output format.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub(crate) enum Format {
-    /// Text for people
-    Table,
-    /// JSON, for scripts
-    Json,
-    /// YAML, for scripts
-    Yaml,
 }
 
 /// Commands of `pontoon`.
@@ -166,11 +211,11 @@ pub(crate) enum Command {
     Leave(LeaveArgs),
     /// Give a cloned host its own identity, without a change to the original or its cluster
     Reset(ResetArgs),
-    /// Write the replicated state of the cluster to a file
+    /// Write the cluster's networks, addresses, services, rules and settings to a file
     Backup(BackupArgs),
     /// Create a cluster from a backup, with this host as the first node
     Restore(RestoreArgs),
-    /// Create a cluster from this node's state after the permanent loss of most voters
+    /// Continue from this host's copy of the cluster's data, if most voting hosts are lost for good
     Recover(RecoverArgs),
     /// Show whether all is well, and the state of this daemon and its cluster
     Status(StatusArgs),
@@ -182,27 +227,30 @@ pub(crate) enum Command {
     /// Find problems on this host and in its cluster, and suggest solutions
     Doctor,
     /// List the containers of all hosts
+    #[command(mut_args(lists::CONTAINERS.options()))]
     Ps(PsArgs),
-    /// Let a container of this host with the label pontoon.single serve, and make its rivals wait
+    /// Let this host's copy of a database (label pontoon.single) serve, and make its other copies wait
     Choose {
         /// Name or Compose service of the container
         #[arg(value_parser = not_empty)]
         container: String,
     },
     /// Show what has changed and when: nodes, leaders, containers, backends, paths and repairs
+    #[command(mut_args(EVENTS.options()))]
     Events(EventsArgs),
     /// Test the path to a node or a container; show its kind, the round-trip time and the largest packet
     Ping(PingArgs),
     /// Explain why a client does or does not reach a container, a service or a port; exit with 1 if it does not
     Why(WhyArgs),
     /// List who talks to whom now: containers, services and outside clients on all hosts
+    #[command(mut_args(lists::CONNECTIONS.options()))]
     Connections(ConnectionsArgs),
     /// Collect information for a problem report
     #[command(subcommand)]
     Support(SupportCommand),
     /// Show the objects of the cluster, and then their changes
     Watch(WatchArgs),
-    /// Change settings, lock the cluster and replace its authority
+    /// Change settings, lock the cluster's keys, and replace its certificate authority
     #[command(subcommand)]
     Cluster(ClusterCommand),
     /// Create, list and revoke join tokens
@@ -211,12 +259,13 @@ pub(crate) enum Command {
     /// Manage remote access to the cluster
     #[command(subcommand)]
     Admin(AdminCommand),
-    /// Show the audit log of the cluster
+    /// Show who has changed what in the cluster
+    #[command(mut_args(lists::AUDIT.options()))]
     Audit(AuditArgs),
-    /// Manage the contexts of remote clusters
+    /// Store and select the access to remote clusters
     #[command(subcommand)]
     Context(ContextCommand),
-    /// Manage nodes, their labels and votes
+    /// List and remove the hosts of the cluster (nodes), and manage their labels and votes
     #[command(subcommand)]
     Node(NodeCommand),
     /// Create, list and remove networks
@@ -229,22 +278,23 @@ pub(crate) enum Command {
     #[command(subcommand)]
     Publish(PublishCommand),
     /// Put this host on a network, or list the exposed hosts
+    #[command(mut_args(lists::EXPOSURES.options()))]
     Expose(ExposeArgs),
-    /// Decide which connections the containers of a network may make
+    /// Limit the connections of containers: to each other (policy), and to the outside (egress rules)
     #[command(subcommand)]
     Policy(PolicyCommand),
     /// Reserve addresses that move between containers, as with keepalived
     #[command(subcommand)]
     Address(AddressCommand),
-    /// Show leases of addresses
+    /// Show which container has or had an IP address (its lease)
     #[command(subcommand)]
     Lease(LeaseCommand),
     /// Resolve names as containers do
     #[command(subcommand)]
     Dns(DnsCommand),
-    /// Connect a network namespace of this host to a network
+    /// Connect a network namespace of this host to a network, without Docker
     Attach(AttachArgs),
-    /// Disconnect a network namespace of this host from its networks
+    /// Disconnect a network namespace that pontoon attach has connected
     Detach(DetachArgs),
     /// Print the completion script for a shell, as in: `source <(pontoon completion bash)`
     Completion {
@@ -268,7 +318,7 @@ pub(crate) enum UpgradeCommand {
 /// Options of commands that read the replicated state.
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct ReadArgs {
-    /// Read this node's copy of the state: needs no leader, but may be out of date
+    /// Read this host's copy of the cluster's data: answers at once, but may be out of date
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -287,9 +337,8 @@ pub(crate) struct ListArgs {
     /// Name or id of a network [default: all networks]
     #[arg(long)]
     pub(crate) network: Option<String>,
-    /// Print only names; NAME.NETWORK for a name that occurs on several networks
-    #[arg(short, long)]
-    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
 }
@@ -315,14 +364,10 @@ pub(crate) enum NetworkCommand {
     /// Create a network
     Create(Box<CreateArgs>),
     /// List networks
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::NETWORKS.options()))]
     Ls {
-        /// List only matching networks: name=TEXT, id=ID, label=KEY or label=KEY=VALUE; may be repeated
-        #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::NETWORKS))]
-        filters: Vec<Pair>,
-        /// Print only names
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -442,23 +487,19 @@ pub(crate) struct SetArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum LeaseCommand {
     /// List the addresses of containers; --state also lists spare and free addresses
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::LEASES.options()))]
     Ls {
-        /// Name or id of a network, to list only its leases
+        /// Name or id of a network, to list only its addresses
         #[arg(long)]
         network: Option<String>,
-        /// Name or id of a node, to list only its leases
+        /// Name or id of a node, to list only its addresses
         #[arg(long)]
         node: Option<String>,
-        /// State of the leases to list
+        /// State of the addresses to list
         #[arg(long, value_parser = one_of::<StateArg>())]
         state: Option<StateArg>,
-        /// List only matching leases: network=NETWORK, node=NODE or state=STATE; may be repeated
-        #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::LEASES))]
-        filters: Vec<Pair>,
-        /// Print only addresses
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -490,9 +531,8 @@ pub(crate) struct PsArgs {
     /// List stopped containers, too
     #[arg(short, long)]
     pub(crate) all: bool,
-    /// Print only names
-    #[arg(short, long)]
-    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
 }
@@ -512,6 +552,8 @@ pub(crate) struct ConnectionsArgs {
     /// Name or id of the only network to show
     #[arg(value_parser = not_empty)]
     pub(crate) network: Option<String>,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
 }
 
 #[derive(Debug, Args)]
@@ -590,7 +632,7 @@ pub(crate) enum KindArg {
     Network,
     /// Containers on networks
     Endpoint,
-    /// Leases of addresses
+    /// IP addresses and their holders
     Lease,
     /// Subnets claimed for new networks
     Claim,

@@ -129,7 +129,13 @@ fn typed() -> Global {
     let matches = Cli::command().ignore_errors(true).try_get_matches_from(words).ok();
     let context = matches.as_ref().and_then(|matches| matches.get_one::<String>("context"));
     let host = matches.as_ref().and_then(|matches| matches.get_one("host"));
-    Global { host: host.cloned(), context: context.cloned(), output: Format::Table, timeout: Some(TIMEOUT) }
+    Global {
+        host: host.cloned(),
+        context: context.cloned(),
+        output: Format::Table,
+        format: None,
+        timeout: Some(TIMEOUT),
+    }
 }
 
 async fn networks(session: &Session) -> Names {

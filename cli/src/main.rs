@@ -39,7 +39,7 @@ fn main() -> ExitCode {
         Ok(cli) => cli,
         Err(error) => return usage(&error),
     };
-    let output = Output::new(cli.global.output);
+    let output = Output::new(&cli.global);
     if let Command::Completion { shell } = cli.command {
         return finish(&output, output.bytes(complete::script(shell).as_bytes()));
     }

@@ -9,10 +9,10 @@ use pontoon_proto::printable;
 use pontoon_proto::v1::Freshness;
 use serde::Serialize;
 
-use crate::args::Format;
+use crate::args::{Facts, Format, Global, Layout, ListOptions, Sieve, Template};
 use crate::colour;
 use crate::failure::Failure;
-use crate::render;
+use crate::render::{self, Listing};
 
 /// Prefixes of join tokens and unlock keys.
 const SECRETS: [&str; 2] = ["PTN1-", "PTNK1-"];
@@ -23,6 +23,10 @@ const SHORTEST_SECRET: usize = 8;
 #[derive(Debug)]
 pub(crate) struct Output {
     format: Format,
+    /// Template for the rows of a list.
+    template: Option<Template>,
+    /// True after the first part of a list.
+    has_listed: Cell<bool>,
     failed: Cell<bool>,
     closed: Cell<bool>,
     /// True if the command has changed anything. `None` without `--if-missing`.
@@ -38,9 +42,20 @@ struct WithChange<'a, M> {
 }
 
 impl Output {
-    /// Creates an output with this format.
-    pub(crate) fn new(format: Format) -> Self {
-        Self { format, failed: Cell::new(false), closed: Cell::new(false), changed: Cell::new(None) }
+    /// Creates an output with the format of these options.
+    pub(crate) fn new(global: &Global) -> Self {
+        let template = match &global.format {
+            Some(Layout::Template(template)) => Some(template.clone()),
+            Some(Layout::Output(_)) | None => None,
+        };
+        Self {
+            format: global.output,
+            template,
+            has_listed: Cell::new(false),
+            failed: Cell::new(false),
+            closed: Cell::new(false),
+            changed: Cell::new(None),
+        }
     }
 
     /// Adds the field `changed` to the next message.
@@ -63,6 +78,48 @@ impl Output {
             Some(changed) => self.document(&WithChange { message, changed }, text),
             None => self.document(message, text),
         }
+    }
+
+    /// Keeps the objects that pass the filters of a list.
+    pub(crate) fn select<T>(&self, mut sieve: Sieve<'_>, objects: &mut Vec<T>, facts: impl Fn(&T) -> Facts) {
+        objects.retain(|object| sieve.passes(facts(object)));
+        self.unmatched(&sieve);
+    }
+
+    /// Names the filters that match nothing, on standard error.
+    pub(crate) fn unmatched(&self, sieve: &Sieve<'_>) {
+        if self.is_text() {
+            stderr(&sieve.notes());
+        }
+    }
+
+    /// Prints a list as [`Self::message`] does, or only its names, or its rows in a template.
+    ///
+    /// # Errors
+    ///
+    /// When the template fails, or standard output cannot be written.
+    pub(crate) fn list<M: Serialize>(
+        &self,
+        options: &ListOptions,
+        message: &M,
+        listing: impl FnOnce() -> Listing,
+    ) -> Result<(), Failure> {
+        if self.is_text() { self.rows(options, &listing()) } else { self.message(message, String::new) }
+    }
+
+    /// Prints a list, or a part of a stream, as text.
+    ///
+    /// # Errors
+    ///
+    /// When the template fails, or standard output cannot be written.
+    pub(crate) fn rows(&self, options: &ListOptions, listing: &Listing) -> Result<(), Failure> {
+        let Some(template) = &self.template else {
+            return self.text(&if options.quiet { listing.names() } else { listing.text() });
+        };
+
+        let text = listing.formatted(template, !self.has_listed.replace(true));
+        let text = text.map_err(|error| Failure::local("LOCAL", format!("cannot apply --format: {error}"), ""))?;
+        self.bytes(printable(&text).as_bytes())
     }
 
     fn document<M: Serialize>(&self, message: &M, text: impl FnOnce() -> String) -> Result<(), Failure> {

@@ -214,7 +214,10 @@ fn a_stale_answer_warns_on_standard_error() {
     let daemon = Daemon::start();
     let done = run(&daemon, "network ls -q --stale");
     assert_eq!((done.code, done.stdout.as_str()), (Some(0), "a\nb\n"));
-    assert!(done.stderr.starts_with("warning: this output shows the replica of this node at index 42"), "{done:?}");
+    assert!(
+        done.stderr.starts_with("warning: this output shows this host's own copy of the cluster's data, at index 42"),
+        "{done:?}"
+    );
     assert_eq!(run(&daemon, "network ls -q").stderr, "");
 }
 
@@ -422,6 +425,46 @@ fn a_script_waits_for_a_daemon_that_starts() {
     std::os::unix::fs::symlink(daemon.socket(), &socket).unwrap();
     let done: Done = child.wait_with_output().unwrap().into();
     assert_eq!((done.code, done.stderr.as_str()), (Some(0), ""));
+}
+
+#[test]
+fn lists_take_the_templates_of_docker() {
+    let daemon = Daemon::start();
+    let printed =
+        |line: &str, template: &str| Done::from(command(daemon.socket(), line).arg(template).output().unwrap());
+
+    for (line, template, expected) in [
+        ("node ls -f state=down --format", "{{.Name}} is {{.State}}", "host2 is down\n"),
+        (
+            "node ls -f name=host --format",
+            r"table {{.Name}}\t{{.State}}",
+            "NAME    STATE\nhost1   ready\nhost2   down\n",
+        ),
+        ("ps --format", r"table {{.Names}}\t{{.Image}}", "NAMES   IMAGE\n"),
+    ] {
+        let done = printed(line, template);
+        assert_eq!((done.code, done.stdout.as_str()), (Some(0), expected), "{template}: {done:?}");
+    }
+
+    assert_eq!(run(&daemon, "--format {{.Name}} node ls -f state=down").stdout, "host2\n");
+    assert_eq!(run(&daemon, "node ls --format json").stdout, run(&daemon, "node ls -o json").stdout);
+    assert_eq!(run(&daemon, "--format yaml node ls").stdout, run(&daemon, "node ls -o yaml").stdout);
+}
+
+#[test]
+fn a_wrong_field_or_filter_names_the_right_ones() {
+    let daemon = Daemon::start();
+
+    for (line, code, hint) in [
+        ("ps --format {{.Nmes}}", 2, "unknown field .Nmes: use .Addresses, .Created"),
+        ("--format {{.Nmes}} ps", 1, "unknown field .Nmes: use .Addresses, .Created"),
+        ("ps --filter nmae=web", 2, "unknown key: use ancestor, health"),
+        ("ps --filter status=up", 2, "status must be one of created, running, exited"),
+        ("node ls -q --filter name=hots1", 0, "note: nothing matches name=hots1; the list has $(reboot), -f, host1"),
+    ] {
+        let done = run(&daemon, line);
+        assert!(done.code == Some(code) && done.stdout.is_empty() && done.stderr.contains(hint), "{line}: {done:?}");
+    }
 }
 
 #[test]

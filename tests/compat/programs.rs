@@ -52,7 +52,7 @@ fn walk(file: &str, line: &str, facts: &mut Facts) -> Result<()> {
     let mut position = 0;
     for entry in entries(&help) {
         match entry.heading.as_str() {
-            "Commands:" => {
+            heading if heading.to_lowercase().ends_with("commands:") => {
                 for name in entry.aliases().chain([entry.names.as_str()]) {
                     walk(file, &format!("{line} {name}"), facts)?;
                 }

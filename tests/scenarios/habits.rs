@@ -62,11 +62,12 @@ fn containers_and_nodes_are_found_without_further_options() -> Result<()> {
         ensure!(listed["networks"].as_array().map(Vec::len) == Some(1), "{listed}");
         let web = cluster.container(1, "web")?;
         cluster.cli(1).run(&format!("attach --network edge --name web --netns {}", web.netns.name()))?;
+        let listed = cli.run("ps")?;
         let row = json!({
             "name": "web", "node": "h2", "state": "active", "networks": { "edge": ["10.0.1.2"] },
-            "health": "none", "services": [],
+            "health": "none", "services": [], "id": "", "image": "", "ports": [],
+            "created_ms": listed["containers"][0]["created_ms"].as_u64(),
         });
-        let listed = cli.run("ps")?;
         ensure!(listed == json!({ "containers": [row] }), "{listed}");
         ensure!(cli.run("dns query web")?["network_name"] == "edge");
         cli.refuses("dns query nobody", "NAME_NOT_FOUND", &["nobody"])?;

@@ -193,6 +193,8 @@ fn a_dead_host_is_told_from_a_dead_daemon() -> Result<()> {
         cluster.cut(0)?;
         finds_outage(cluster, "host_down")?;
         warns_only_of(cluster, 1, &["no_leader", "node_down"])?;
+        let advice = [&format!("{NO_LEADER}\nStill works on this host"), "node takeover h1", "docker compose up -d"];
+        shows(cluster, 1, "status", &advice)?;
         has_paths(cluster, 1, &["h2 h1 VXLAN host down - -"])?;
         shows(cluster, 1, "lease ls --stale", &["node down"])?;
         shows(cluster, 1, "ping db", &["does not answer: node h1 is down"])?;
@@ -250,7 +252,7 @@ fn every_node_shows_a_broken_path_between_two_other_hosts() -> Result<()> {
         drop_incoming(cluster, 2, &format!("ip saddr {} udp dport 4789", cluster.advertise(1)))?;
         let warning = "on node h2: VXLAN packets do not reach node h3";
         shows(cluster, 1, "status", &["VXLAN packets do not reach node h3"])?;
-        shows(cluster, 0, "status", &["warning: the cluster accepts changes, but has", "(broken_path)", warning])?;
+        shows(cluster, 0, "status", &["warning: the cluster works, but has", "(broken_path)", warning])?;
         let problems = cluster.status(0)?["problems"].take();
         let is_of_h2 = |problem: &serde_json::Value| problem["code"] == "broken_path" && problem["node"] == "h2";
         ensure!(problems.as_array().is_some_and(|problems| problems.iter().any(is_of_h2)), "{problems}");

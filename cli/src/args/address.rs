@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::IfMissing;
 use super::value::not_empty;
-use super::{ListArgs, Qualifier};
+use super::{ListArgs, Qualifier, lists};
 
 /// Commands for movable addresses.
 #[derive(Debug, Subcommand)]
@@ -12,7 +12,7 @@ pub(crate) enum AddressCommand {
     /// Reserve an address that the selected containers pass between each other
     Create(CreateAddressArgs),
     /// List movable addresses and their holders
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::ADDRESSES.options()))]
     Ls(ListArgs),
     /// Remove movable addresses
     #[command(visible_alias = "remove")]

@@ -6,7 +6,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand, ValueEnum};
 
 use super::IfMissing;
-use super::{Pair, ReadArgs, duration, filter, number, one_of};
+use super::{ListOptions, ReadArgs, duration, lists, number, one_of};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AdminCommand {
@@ -34,14 +34,10 @@ pub(crate) enum CertCommand {
         repeat: IfMissing,
     },
     /// List remote admins
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::ADMINS.options()))]
     Ls {
-        /// List only matching admins: name=TEXT, role=ROLE, state=valid or state=ended
-        #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::ADMINS))]
-        filters: Vec<Pair>,
-        /// Print only names
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -77,9 +73,11 @@ impl From<RoleArg> for pontoon_proto::v1::Role {
 
 #[derive(Debug, Args)]
 pub(crate) struct AuditArgs {
-    /// Number of latest entries to show
+    /// Number of latest entries to show; --filter selects among these
     #[arg(short = 'n', long, value_name = "N", default_value_t = 100, value_parser = number(1..=10_000))]
     pub(crate) limit: u32,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
 }
@@ -96,8 +94,8 @@ pub(crate) enum ContextCommand {
         repeat: IfMissing,
     },
     /// List contexts
-    #[command(visible_alias = "list")]
-    Ls,
+    #[command(visible_alias = "list", mut_args(lists::CONTEXTS.options()))]
+    Ls(ListOptions),
     /// Select the context for later commands; "default" is this host's daemon
     Use {
         /// Name of the context

@@ -86,7 +86,7 @@ pub(crate) struct JoinArgs {
 pub(crate) struct BackupArgs {
     /// Output file; use - for the standard output
     pub(crate) file: PathBuf,
-    /// Write this node's own replica, without a request to the leader
+    /// Write this host's own copy of the cluster's data, which may be out of date
     #[arg(long)]
     pub(crate) stale: bool,
 }
@@ -131,7 +131,7 @@ impl FromStr for JoinWith {
 
 #[derive(Debug, Clone, Copy, Args)]
 pub(crate) struct StatusArgs {
-    /// Show all warnings, members and paths, the details of the log and the data plane, and the background tasks
+    /// Show all warnings, members and paths, the details of the cluster's data and of this host's networks, and the tasks of pontoond
     #[arg(short, long)]
     pub(crate) verbose: bool,
     /// Wait up to --timeout until the daemon runs, the cluster has a leader, and the networks of this host are ready
@@ -141,7 +141,7 @@ pub(crate) struct StatusArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct LeaveArgs {
-    /// Leave even without quorum or with attached containers; these containers lose their network
+    /// Leave even if most voting hosts do not answer, or with containers on its networks; these containers lose their network
     #[arg(short, long)]
     pub(crate) force: bool,
 }
@@ -178,7 +178,7 @@ pub(crate) enum ClusterCommand {
     },
     /// Unlock this host's daemon after a restart, with the unlock key from standard input
     Unlock,
-    /// Replace the authority that issues the nodes' certificates (revokes all tokens)
+    /// Replace the certificate authority (CA), which signs the certificates of the nodes (revokes all tokens)
     RotateAuthority,
 }
 

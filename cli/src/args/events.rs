@@ -4,8 +4,9 @@ use clap::Args;
 use jiff::Timestamp;
 use pontoon_proto::value::{duration, trimmed};
 
-use super::filter::{self, Keys};
-use super::value::{Pair, number};
+use super::filter::Keys;
+use super::list::{ListOptions, Schema};
+use super::value::number;
 
 /// Smallest number that is a Unix time, and not a duration in seconds: the year 2001.
 const FIRST_UNIX_TIME: i64 = 1_000_000_000;
@@ -18,9 +19,8 @@ pub(crate) struct EventsArgs {
     /// Latest time, in the forms of --since
     #[arg(long, value_name = "TIME", conflicts_with = "follow", value_parser = |text: &str| time(text, Timestamp::now()))]
     pub(crate) until: Option<u64>,
-    /// Show only matching events: type=, event=, level=, node=, network=, container= or service=; a repeated key matches any of its values
-    #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(EventsArgs::FILTERS))]
-    pub(crate) filters: Vec<Pair>,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
     /// Keep printing new events
     #[arg(long)]
     pub(crate) follow: bool,
@@ -31,6 +31,14 @@ pub(crate) struct EventsArgs {
     #[arg(long)]
     pub(crate) local: bool,
 }
+
+/// Fields and filters of the events.
+pub(crate) const EVENTS: Schema = Schema {
+    columns: &["TIME", "LEVEL", "TEXT"],
+    extras: &["TYPE", "ACTION", "NODE", "NETWORK", "CONTAINER", "SERVICE"],
+    filters: EventsArgs::FILTERS,
+    quiet: "texts",
+};
 
 /// Values of the filter `event=`.
 const ACTIONS: [&str; 36] = [

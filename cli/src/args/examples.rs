@@ -4,6 +4,8 @@ use clap::Command;
 
 /// Maximum number of examples in one help text.
 const MOST: usize = 4;
+/// Number of examples in the help of the program.
+const MOST_AT_TOP: usize = 6;
 
 /// A command shows the lines that begin with its name.
 const EXAMPLES: &[&str] = &[
@@ -11,6 +13,8 @@ const EXAMPLES: &[&str] = &[
     "pontoon join PTN1-AEBAGBAF...",
     "pontoon network create web",
     "pontoon status",
+    "pontoon ps",
+    "pontoon why web db:5432",
     "pontoon init --advertise eth1 --pool 172.28.0.0/16",
     "pontoon join - 192.168.140.200 < token.txt",
     "pontoon leave",
@@ -25,11 +29,12 @@ const EXAMPLES: &[&str] = &[
     "pontoon doctor",
     "pontoon connections",
     "pontoon connections app",
-    "pontoon why web db:5432",
     "pontoon why outside host1:443",
     "pontoon why web example.com:443",
     "pontoon why web@host2 dns:53/udp",
-    "pontoon ps --all",
+    "pontoon ps --all --filter node=host2",
+    "pontoon ps --quiet --filter label=com.docker.compose.project=shop",
+    "pontoon ps --format '{{.Names}}'",
     "pontoon choose shop-db-1",
     "pontoon events --since 1h --filter node=host2",
     "pontoon events --follow --filter type=backend",
@@ -92,11 +97,11 @@ const EXAMPLES: &[&str] = &[
     "pontoon expose",
     "pontoon policy mode web audit",
     "pontoon policy drops web --suggest",
-    "pontoon policy drops web --suggest --labels",
     "pontoon policy allow web --from name=api --to name=db --port 5432",
+    "pontoon policy allow web --from name=api --out pay.example.com --port 443",
     "pontoon policy mode web enforce",
     "pontoon policy mode web enforce --egress",
-    "pontoon policy allow web --from name=api --out pay.example.com --port 443",
+    "pontoon policy drops web --suggest --labels",
     "pontoon policy mode web",
     "pontoon policy drops web",
     "pontoon policy allow web --from any --to label=role=dns --port 53/udp,53/tcp",
@@ -120,7 +125,8 @@ const EXAMPLES: &[&str] = &[
 pub(super) fn with_examples(command: Command, parents: &str) -> Command {
     let path = format!("{parents}{} ", command.get_name());
     let own = EXAMPLES.iter().filter(|line| format!("{line} ").starts_with(&path));
-    let lines: String = own.take(MOST).map(|line| format!("\n  {line}")).collect();
+    let most = if parents.is_empty() { MOST_AT_TOP } else { MOST };
+    let lines: String = own.take(most).map(|line| format!("\n  {line}")).collect();
     command.after_help(format!("Examples:{lines}")).mut_subcommands(|command| with_examples(command, &path))
 }
 

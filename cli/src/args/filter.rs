@@ -1,38 +1,38 @@
 //! `--filter` of the lists.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_proto::value::keyword;
 
-use super::Pair;
+use super::value::Pair;
 
 /// Keys of a list's filters, with the possible values. An empty list of values allows any value.
-pub(super) type Keys = &'static [(&'static str, &'static [&'static str])];
+pub(crate) type Keys = &'static [(&'static str, &'static [&'static str])];
 
-/// Key that a list accepts several times, because an object can have several labels.
-pub(super) const LABEL: &str = "label";
+/// Values of one object, each with the key of its filter. A key can occur several times.
+pub(crate) type Facts = Vec<(&'static str, String)>;
 
-/// Filters of `pontoon network ls`.
-pub(super) const NETWORKS: Keys = &[("id", &[]), (LABEL, &[]), ("name", &[])];
-/// Filters of `pontoon node ls`.
-pub(super) const NODES: Keys = &[
-    ("id", &[]),
-    (LABEL, &[]),
-    ("name", &[]),
-    ("role", &["leader", "voter", "learner", "observer"]),
-    ("state", &["joining", "ready", "down", "waiting", "older-disk"]),
-];
-/// Filters of `pontoon lease ls`.
-pub(super) const LEASES: Keys = &[
-    ("network", &[]),
-    ("node", &[]),
-    ("state", &["reserved", "pending", "active", "kept", "spare", "cooling", "free"]),
-];
-/// Filters of `pontoon token ls`.
-pub(super) const TOKENS: Keys = &[("state", &["valid", "used", "ended", "revoked"])];
-/// Filters of `pontoon admin cert ls`.
-pub(super) const ADMINS: Keys =
-    &[("name", &[]), ("role", &["viewer", "operator", "admin"]), ("state", &["valid", "ended"])];
+/// Key of the labels. An object must have all labels of the filters.
+pub(crate) const LABEL: &str = "label";
+
+/// Keys for which a part of the value is enough, as for names in Docker.
+const PARTIAL: [&str; 5] = ["name", "from", "to", "who", "what"];
+
+/// Maximum number of values that a note lists.
+const MAX_LISTED: usize = 10;
+
+/// Returns the help of `--filter`.
+pub(super) fn help(keys: Keys) -> String {
+    let form = |&(key, values): &(&str, &[&str])| match values {
+        _ if key == LABEL => "label=KEY, label=KEY=VALUE".to_owned(),
+        [] => format!("{key}={}", if PARTIAL.contains(&key) { "TEXT".to_owned() } else { key.to_uppercase() }),
+        // The error for a wrong value lists them all.
+        _ if values.len() > MAX_LISTED => format!("{key}={}", key.to_uppercase()),
+        _ => format!("{key}={}", values.join("|")),
+    };
+    let forms = Vec::from_iter(keys.iter().map(form)).join(", ");
+    format!("List only matching rows: {forms}; may be repeated")
+}
 
 /// Returns a parser that accepts only these filters.
 pub(super) fn parser(keys: Keys) -> impl Fn(&str) -> Result<Pair, String> + Clone + Send + Sync + 'static {
@@ -51,29 +51,79 @@ pub(super) fn parser(keys: Keys) -> impl Fn(&str) -> Result<Pair, String> + Clon
     }
 }
 
-/// Returns whether an object with these labels and these values for the other keys passes all filters. As in
-/// Docker, a part of a name is enough.
-pub(crate) fn accepts(filters: &[Pair], labels: &BTreeMap<String, String>, fields: &[(&str, &str)]) -> bool {
-    filters.iter().all(|Pair { key, value: wanted }| {
-        if key == LABEL {
-            return has_label(labels, wanted);
-        }
-        let mut values = fields.iter().filter(|(name, _)| name == key).map(|(_, value)| *value);
-        values.any(|value| if key == "name" { value.contains(wanted) } else { value == wanted })
-    })
+/// Returns the facts for labels: each key alone, and each key with its value.
+pub(crate) fn label_facts(labels: &BTreeMap<String, String>) -> Facts {
+    labels.iter().flat_map(|(key, value)| [(LABEL, key.clone()), (LABEL, format!("{key}={value}"))]).collect()
 }
 
-/// Returns whether the labels match `KEY` or `KEY=VALUE`.
-fn has_label(labels: &BTreeMap<String, String>, wanted: &str) -> bool {
-    match wanted.split_once('=') {
-        Some((key, value)) => labels.get(key).is_some_and(|found| found == value),
-        None => labels.contains_key(wanted),
+/// Returns the facts for a port such as `443/tcp`: the port, and its number alone.
+pub(crate) fn port_facts(port: &str) -> Facts {
+    port.split('/').take(1).chain([port]).map(|text| ("port", text.to_owned())).collect()
+}
+
+/// Applies the filters of a command to the objects of a list.
+#[derive(Debug)]
+pub(crate) struct Sieve<'a> {
+    keys: Keys,
+    filters: &'a [Pair],
+    /// Values of all objects so far, for the keys of the filters.
+    seen: BTreeMap<&'static str, BTreeSet<String>>,
+}
+
+impl<'a> Sieve<'a> {
+    pub(super) fn new(keys: Keys, filters: &'a [Pair]) -> Self {
+        Self { keys, filters, seen: BTreeMap::new() }
+    }
+
+    /// Returns whether an object passes. As in Docker, a repeated key needs only one of its values, except for labels.
+    pub(crate) fn passes(&mut self, facts: Facts) -> bool {
+        let holds = |filter: &Pair| facts.iter().any(|(key, value)| *key == filter.key && matches(filter, value));
+        let passes = self.filters.iter().all(|filter| {
+            let mut alternatives = self.filters.iter().filter(|other| other.key == filter.key && other.key != LABEL);
+            holds(filter) || alternatives.any(holds)
+        });
+
+        for (key, value) in facts {
+            if self.filters.iter().any(|filter| filter.key == key) && !value.is_empty() {
+                self.seen.entry(key).or_default().insert(value);
+            }
+        }
+        passes
+    }
+
+    /// Formats a note for each free value that no object has: a misspelt name must not look like an empty list.
+    pub(crate) fn notes(&self) -> String {
+        let is_free = |filter: &&Pair| self.keys.iter().any(|(key, values)| *key == filter.key && values.is_empty());
+        let note = |filter: &Pair| {
+            let Pair { key, value } = filter;
+            let seen = Vec::from_iter(self.seen.get(key.as_str()).into_iter().flatten().map(String::as_str));
+            if seen.iter().any(|known| matches(filter, known)) {
+                return None;
+            }
+
+            let listed = seen[..seen.len().min(MAX_LISTED)].join(", ");
+            let more = if seen.len() > MAX_LISTED { ", …" } else { "" };
+            let known = if seen.is_empty() { String::new() } else { format!("; the list has {listed}{more}") };
+            Some(format!("note: nothing matches {key}={value}{known}\n"))
+        };
+        self.filters.iter().filter(is_free).filter_map(note).collect()
+    }
+}
+
+/// Returns whether a value matches a filter. In a part of a value, `^` and `$` stand for its start and its end.
+fn matches(filter: &Pair, value: &str) -> bool {
+    if PARTIAL.contains(&filter.key.as_str()) {
+        format!("^{value}$").contains(&filter.value)
+    } else {
+        value == filter.value
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const NODES: Keys = crate::args::lists::NODES.filters;
 
     #[test]
     fn objects_pass_all_filters() {
@@ -84,6 +134,9 @@ mod tests {
             ("state=ready", true),
             ("state=down", false),
             ("State=READY name=st2 id=12", true),
+            ("state=down state=ready", true),
+            ("name=^host2$", true),
+            ("name=^st2", false),
             ("name=ready", false),
             ("id=1", false),
             ("label=rack", true),
@@ -95,11 +148,9 @@ mod tests {
             ("label=row", false),
         ] {
             let parsed: Vec<Pair> = filters.split_whitespace().map(|filter| parse(filter).unwrap()).collect();
-            assert_eq!(
-                accepts(&parsed, &labels, &[("state", "ready"), ("name", "host2"), ("id", "12")]),
-                passes,
-                "{filters}"
-            );
+            let mut facts = label_facts(&labels);
+            facts.extend([("state", "ready"), ("name", "host2"), ("id", "12")].map(|(key, value)| (key, value.into())));
+            assert_eq!(Sieve::new(NODES, &parsed).passes(facts), passes, "{filters}");
         }
     }
 

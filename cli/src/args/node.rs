@@ -5,19 +5,15 @@ use std::str::FromStr;
 
 use clap::Subcommand;
 
-use super::{Pair, ReadArgs, filter};
+use super::{ListOptions, Pair, ReadArgs, lists};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum NodeCommand {
     /// List nodes
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::NODES.options()))]
     Ls {
-        /// List only matching nodes: name=TEXT, id=ID, role=ROLE, state=STATE, label=KEY or label=KEY=VALUE; may be repeated
-        #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::NODES))]
-        filters: Vec<Pair>,
-        /// Print only names
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -58,13 +54,13 @@ pub(crate) enum NodeCommand {
         #[arg(long, value_name = "KEY")]
         rm: Vec<String>,
     },
-    /// Give nodes priority as voters
+    /// Give nodes priority as voters, the hosts that confirm each change
     Promote {
         /// Names or ids of the nodes
         #[arg(required = true, value_name = "NODE")]
         nodes: Vec<String>,
     },
-    /// Make nodes observers as soon as other nodes can vote instead
+    /// Take the vote from nodes as soon as other nodes can vote instead
     Demote {
         /// Names or ids of the nodes
         #[arg(required = true, value_name = "NODE")]

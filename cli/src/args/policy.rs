@@ -5,8 +5,8 @@ use clap::{ArgGroup, Args, Subcommand, ValueEnum};
 use pontoon_proto::v1::PolicyMode;
 
 use super::IfMissing;
-use super::ReadArgs;
 use super::value::{not_empty, one_of};
+use super::{ListOptions, ReadArgs, lists};
 
 /// Commands for policies.
 #[derive(Debug, Subcommand)]
@@ -28,14 +28,13 @@ pub(crate) enum PolicyCommand {
     /// Allow connections from clients to servers or to the outside, and print the id of the rule
     Allow(AllowArgs),
     /// List modes and rules
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::RULES.options()))]
     Ls {
         /// Name or id of the network [default: all networks with a mode or a rule]
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         network: Option<String>,
-        /// Print only ids; only the rules of commands have ids
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },
@@ -53,16 +52,19 @@ pub(crate) enum PolicyCommand {
         all: bool,
     },
     /// Show the connections of the last 24 hours that had no rule
+    #[command(mut_args(lists::DROPS.options()))]
     Drops {
         /// Name or id of the network
         #[arg(value_parser = NonEmptyStringValueParser::new())]
         network: String,
         /// Print only the commands that add the missing rules, for a shell
-        #[arg(long)]
+        #[arg(long, conflicts_with_all = ["filters", "quiet"])]
         suggest: bool,
         /// With --suggest: print the containers' labels in place of the commands
         #[arg(long, requires = "suggest")]
         labels: bool,
+        #[command(flatten)]
+        list: ListOptions,
     },
 }
 

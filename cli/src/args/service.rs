@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 
 use super::IfMissing;
 use super::value::not_empty;
-use super::{ListArgs, Qualifier, ReadArgs};
+use super::{ListArgs, ListOptions, Qualifier, ReadArgs, lists};
 
 /// Commands for services.
 #[derive(Debug, Subcommand)]
@@ -12,7 +12,7 @@ pub(crate) enum ServiceCommand {
     /// Create a service: one address for the matching containers of all hosts
     Create(CreateServiceArgs),
     /// List services
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::SERVICES.options()))]
     Ls(ListArgs),
     /// Show services, their ports, and the state of each backend
     Inspect {
@@ -84,7 +84,7 @@ pub(crate) enum PublishCommand {
         repeat: IfMissing,
     },
     /// List published ports and their hosts
-    #[command(visible_alias = "list", mut_arg("quiet", |quiet| quiet.help("Print only ports")))]
+    #[command(visible_alias = "list", mut_args(lists::PORTS.options()))]
     Ls(ListArgs),
     /// Close published ports on all hosts
     #[command(visible_alias = "remove")]
@@ -101,7 +101,7 @@ pub(crate) enum PublishCommand {
 #[derive(Debug, Args)]
 pub(crate) struct ExposeArgs {
     /// Name or id of the network; a repeated command replaces the options [default: list the exposed hosts]
-    #[arg(value_parser = not_empty, conflicts_with = "stale")]
+    #[arg(value_parser = not_empty, conflicts_with_all = ["stale", "filters"])]
     pub(crate) network: Option<String>,
     /// Port of this host that containers may connect to, such as 9100 or 514/udp; may be repeated
     #[arg(long, value_name = "PORT", value_delimiter = ',', requires = "network", conflicts_with = "stale")]
@@ -112,9 +112,8 @@ pub(crate) struct ExposeArgs {
     /// Take this host off the network
     #[arg(long, requires = "network", conflicts_with_all = ["allow_in", "route_for", "stale"])]
     pub(crate) undo: bool,
-    /// Print only the first address of a host
-    #[arg(short, long)]
-    pub(crate) quiet: bool,
+    #[command(flatten)]
+    pub(crate) list: ListOptions,
     #[command(flatten)]
     pub(crate) read: ReadArgs,
     #[command(flatten)]

@@ -116,7 +116,12 @@ const INVALID: &[(&str, ErrorKind)] = {
         ("pontoon network ls --filter state=ready", ValueValidation),
         ("pontoon node ls --filter state=up", ValueValidation),
         ("pontoon node ls --filter ready", ValueValidation),
-        ("pontoon node ls -f state=ready -f state=down", ValueValidation),
+        ("pontoon ps --format xml", ValueValidation),
+        ("pontoon ps --format {{.Names", ValueValidation),
+        ("pontoon ps --format {{.Names}} -q", ValueValidation),
+        ("pontoon ps --format {{.Names}} -o json", ValueValidation),
+        ("pontoon status --format {{.Name}}", ValueValidation),
+        ("pontoon expose n --filter node=h1", ArgumentConflict),
         ("pontoon lease ls --network a --filter network=b", ValueValidation),
         ("pontoon network inspect --force", UnknownArgument),
         ("pontoon init --advertise a --pool-prefix 24", MissingRequiredArgument),
@@ -272,6 +277,30 @@ fn a_typed_line_equals_its_clean_form() {
     for (typed, clean) in TYPED {
         assert_eq!(parsed(typed), parsed(clean), "{typed}");
     }
+}
+
+#[test]
+fn each_list_takes_filters_and_a_template() {
+    let mut commands = vec![(String::new(), Cli::command())];
+    let mut lists = 0;
+
+    while let Some((parents, command)) = commands.pop() {
+        let path = format!("{parents}{} ", command.get_name());
+        commands.extend(command.get_subcommands().map(|sub| (path.clone(), sub.clone())));
+
+        let filter = command.get_arguments().find(|option| option.get_id() == "filters");
+        if command.get_name() != "ls" && filter.is_none() {
+            continue;
+        }
+        lists += 1;
+
+        let line = if command.get_name() == "drops" { format!("{path}n ") } else { path };
+        let refusal = |options: &str| parse(&format!("{line}{options}")).unwrap_err().to_string();
+        assert!(refusal("--filter x=y").contains("unknown key: use"), "{line}");
+        assert!(refusal("--format {{.X}}").contains("unknown field .X: use"), "{line}");
+        assert!(parse(&format!("{line}--format {{{{.}}}}")).is_ok() && parse(&format!("{line}-q")).is_ok(), "{line}");
+    }
+    assert_eq!(lists, 16);
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::{Args, Subcommand, ValueEnum};
 
-use super::{Pair, ReadArgs, duration, filter, number, one_of};
+use super::{ListOptions, ReadArgs, duration, lists, number, one_of};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
@@ -23,14 +23,10 @@ pub(crate) enum TokenCommand {
         print: TokenPrint,
     },
     /// List tokens, without their secrets
-    #[command(visible_alias = "list")]
+    #[command(visible_alias = "list", mut_args(lists::TOKENS.options()))]
     Ls {
-        /// List only tokens in this state: state=valid, used, ended or revoked
-        #[arg(short, long = "filter", value_name = "FILTER", value_parser = filter::parser(filter::TOKENS))]
-        filters: Vec<Pair>,
-        /// Print only ids
-        #[arg(short, long)]
-        quiet: bool,
+        #[command(flatten)]
+        list: ListOptions,
         #[command(flatten)]
         read: ReadArgs,
     },

@@ -4,7 +4,7 @@ use pontoon_proto::v1::{AddressResponse, CreateAddressRequest, ListAddressesRequ
 
 use super::repeat::Creation;
 use super::{each, line};
-use crate::args::{AddressCommand, CreateAddressArgs, ListArgs};
+use crate::args::{AddressCommand, CreateAddressArgs, ListArgs, lists};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -39,17 +39,15 @@ async fn create(args: &CreateAddressArgs, session: &Session, output: &Output) ->
 async fn list(args: &ListArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request =
         ListAddressesRequest { network: args.network.clone().unwrap_or_default(), read: Some(args.read.into()) };
-    let answer = session.call(Kind::READ, "listing addresses", session.addresses().list_addresses(request)).await?;
+    let mut answer = session.call(Kind::READ, "listing addresses", session.addresses().list_addresses(request)).await?;
 
     output.freshness(answer.freshness.as_ref());
     output.warnings(&answer.warnings);
-    output.message(&answer, || {
-        if args.quiet {
-            render::address::names(&answer.addresses).iter().map(|name| line(name)).collect()
-        } else {
-            render::address::list(&answer.addresses)
-        }
-    })
+    output.select(lists::ADDRESSES.sieve(&args.list), &mut answer.addresses, |view| {
+        let Some(address) = &view.address else { return Vec::new() };
+        vec![("id", address.id.to_string()), ("name", address.name.clone()), ("network", view.network_name.clone())]
+    });
+    output.list(&args.list, &answer, || render::address::list(&answer.addresses))
 }
 
 async fn remove(address: &str, force: bool, session: &Session, output: &Output) -> Result<(), Failure> {

@@ -13,7 +13,7 @@ use pontoon_proto::v1::{
 use tonic::transport::Channel;
 
 use super::{each, line};
-use crate::args::{AdminCommand, AuditArgs, CertCommand, ContextCommand, Pair, accepts};
+use crate::args::{AdminCommand, AuditArgs, CertCommand, ContextCommand, ListOptions, lists};
 use crate::context;
 use crate::failure::Failure;
 use crate::host::Context;
@@ -45,7 +45,7 @@ pub(super) async fn run(command: &AdminCommand, session: &Session, output: &Outp
             }
             create(request, &out, session, output).await
         }
-        CertCommand::Ls { filters, quiet, read } => list(filters, *quiet, (*read).into(), session, output).await,
+        CertCommand::Ls { list: options, read } => list(options, (*read).into(), session, output).await,
         CertCommand::Rm { names } => {
             each(names, output, async |name| remove(name, session, output).await).await;
             Ok(())
@@ -118,31 +118,17 @@ async fn undo_create(id: u64, name: &str, failure: Failure, session: &Session) -
     Failure { hint, ..failure }
 }
 
-async fn list(
-    filters: &[Pair],
-    quiet: bool,
-    read: ReadOptions,
-    session: &Session,
-    output: &Output,
-) -> Result<(), Failure> {
+async fn list(options: &ListOptions, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListAdminsRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing admins", session.admins().list_admins(request)).await?;
 
     let now = Timestamp::now();
-    answer.admins.retain(|admin| {
-        let role = admin.role().short_name();
-        let state = render::admin::state_name(admin.until_ms, now);
-        accepts(filters, &BTreeMap::new(), &[("name", &admin.name), ("role", &role), ("state", state)])
-    });
-
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || {
-        if quiet {
-            answer.admins.iter().map(|admin| line(&admin.name)).collect()
-        } else {
-            render::admin::list(&answer.admins, now)
-        }
-    })
+    output.select(lists::ADMINS.sieve(options), &mut answer.admins, |admin| {
+        let state = render::admin::state_name(admin.until_ms, now).to_owned();
+        vec![("name", admin.name.clone()), ("role", admin.role().short_name()), ("state", state)]
+    });
+    output.list(options, &answer, || render::admin::list(&answer.admins, now))
 }
 
 async fn remove(name: &str, session: &Session, output: &Output) -> Result<(), Failure> {
@@ -156,10 +142,13 @@ async fn remove(name: &str, session: &Session, output: &Output) -> Result<(), Fa
 /// `pontoon audit`.
 pub(super) async fn audit(args: &AuditArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListAuditRequest { limit: args.limit, read: Some(args.read.into()) };
-    let answer = session.call(Kind::READ, "reading the audit log", session.admins().list_audit(request)).await?;
+    let mut answer = session.call(Kind::READ, "reading the audit log", session.admins().list_audit(request)).await?;
 
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || render::admin::audit(&answer.audit))
+    output.select(lists::AUDIT.sieve(&args.list), &mut answer.audit, |entry| {
+        vec![("who", entry.origin.clone().unwrap_or_default().who), ("what", entry.what.clone())]
+    });
+    output.list(&args.list, &answer, || render::admin::audit(&answer.audit))
 }
 
 /// `pontoon context`, which needs no daemon.
@@ -180,9 +169,16 @@ pub(crate) fn context(command: &ContextCommand, output: &Output) -> Result<(), F
             output.note_change(is_new);
             output.message(&BTreeMap::from([("name", name)]), || text)
         }
-        ContextCommand::Ls => {
-            let contexts = context::list()?;
-            output.message(&contexts, || render::admin::contexts(&contexts, Timestamp::now()))
+        ContextCommand::Ls(options) => {
+            let mut contexts = context::list()?;
+            output.select(lists::CONTEXTS.sieve(options), &mut contexts, |context| {
+                vec![
+                    ("cluster", context.cluster.clone()),
+                    ("name", context.name.clone()),
+                    ("role", context.role.clone()),
+                ]
+            });
+            output.list(options, &contexts, || render::admin::contexts(&contexts, Timestamp::now()))
         }
         ContextCommand::Use { name } => {
             context::use_from_now_on(name)?;

@@ -2,7 +2,7 @@
 
 use pontoon_proto::v1::ListConnectionsRequest;
 
-use crate::args::ConnectionsArgs;
+use crate::args::{ConnectionsArgs, lists};
 use crate::failure::Failure;
 use crate::output::{Output, stderr};
 use crate::render;
@@ -10,11 +10,12 @@ use crate::session::{Kind, Session};
 
 pub(super) async fn run(args: &ConnectionsArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListConnectionsRequest { network: args.network.clone().unwrap_or_default() };
-    let answer =
+    let mut answer =
         session.call(Kind::TEST, "reading the sockets", session.connections().list_connections(request)).await?;
 
     output.warnings(&answer.warnings);
-    output.message(&answer, || render::connections::list(&answer.connections))?;
+    output.select(lists::CONNECTIONS.sieve(&args.list), &mut answer.connections, render::connections::facts);
+    output.list(&args.list, &answer, || render::connections::list(&answer.connections))?;
     if output.is_text() {
         stderr(render::connections::LIMITS);
     }

@@ -20,13 +20,14 @@ pub(super) async fn run(args: &EventsArgs, session: &Session, output: &Output) -
     while !output.closed()
         && let Some(answer) = session.next(&mut answers).await?
     {
-        output.one_of_many(&answer, || answer.events.iter().map(events::line).collect())?;
-
         if output.is_text() {
+            output.rows(&args.list, &events::list(&answer.events))?;
             if since.is_some() && answer.events.is_empty() {
                 stderr(&events::unmatched(&filter(args)));
             }
             stderr(&events::notes(&answer, since.take()));
+        } else {
+            output.one_of_many(&answer, String::new)?;
         }
         output.warnings(&answer.warnings);
     }
@@ -34,8 +35,9 @@ pub(super) async fn run(args: &EventsArgs, session: &Session, output: &Output) -
 }
 
 fn filter(args: &EventsArgs) -> EventFilter {
-    let values =
-        |key: &str| args.filters.iter().filter(|filter| filter.key == key).map(|filter| filter.value.clone()).collect();
+    let values = |key: &str| {
+        args.list.filters.iter().filter(|filter| filter.key == key).map(|filter| filter.value.clone()).collect()
+    };
     EventFilter {
         since_ms: args.since.unwrap_or_default(),
         until_ms: args.until.unwrap_or_default(),

@@ -1,10 +1,10 @@
 //! `pontoon expose`.
 
-use pontoon_proto::v1::{ExposeRequest, ExposureView, ListExposuresRequest};
+use pontoon_proto::v1::{ExposeRequest, ListExposuresRequest};
 
 use super::line;
 use super::repeat::Creation;
-use crate::args::ExposeArgs;
+use crate::args::{ExposeArgs, lists};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -31,8 +31,8 @@ pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -
     }
 
     output.message(&answer, || {
-        if args.quiet {
-            first_addresses(answer.exposure.as_slice())
+        if args.list.quiet {
+            render::expose::list(answer.exposure.as_slice()).names()
         } else if args.undo {
             line(answer.exposure.as_ref().map_or(network, |view| &view.network_name))
         } else {
@@ -43,14 +43,12 @@ pub(super) async fn run(args: &ExposeArgs, session: &Session, output: &Output) -
 
 async fn list(args: &ExposeArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListExposuresRequest { read: Some(args.read.into()) };
-    let answer = session.call(Kind::READ, "listing exposed hosts", session.exposures().list_exposures(request)).await?;
+    let mut answer =
+        session.call(Kind::READ, "listing exposed hosts", session.exposures().list_exposures(request)).await?;
 
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || {
-        if args.quiet { first_addresses(&answer.exposures) } else { render::expose::list(&answer.exposures) }
-    })
-}
-
-fn first_addresses(hosts: &[ExposureView]) -> String {
-    hosts.iter().flat_map(|view| view.addresses.first()).map(|address| line(address)).collect()
+    output.select(lists::EXPOSURES.sieve(&args.list), &mut answer.exposures, |view| {
+        vec![("network", view.network_name.clone()), ("node", view.node_name.clone())]
+    });
+    output.list(&args.list, &answer, || render::expose::list(&answer.exposures))
 }

@@ -97,7 +97,7 @@ async fn each(names: &[String], output: &Output, mut action: impl AsyncFnMut(&st
     }
 }
 
-/// Returns a name as a line, for lists with `--quiet` and for `rm`.
+/// Returns a name as a line, as `create` and `rm` print it.
 fn line(name: &str) -> String {
     format!("{name}\n")
 }

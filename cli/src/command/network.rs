@@ -3,14 +3,14 @@
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     ConfigureNetworkRequest, CreateNetworkRequest, InspectNetworkRequest, LabelPrefixes, ListNetworksRequest, Network,
-    NetworkView, ReadOptions, RemoveNetworkRequest, Reservation,
+    ReadOptions, RemoveNetworkRequest, Reservation,
 };
 use pontoon_proto::value;
 
 use super::policy::EGRESS_RULES;
 use super::repeat::Creation;
 use super::{each, line};
-use crate::args::{CreateArgs, LabelChange, NetworkCommand, Pair, SetArgs, accepts, map};
+use crate::args::{CreateArgs, LabelChange, ListOptions, NetworkCommand, Pair, SetArgs, label_facts, lists, map};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -31,7 +31,7 @@ const NEW_SWITCH: &str = "another value than true in a label of Pontoon";
 pub(super) async fn run(command: &NetworkCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
         NetworkCommand::Create(args) => create(args, session, output).await,
-        NetworkCommand::Ls { filters, quiet, read } => list(filters, *quiet, (*read).into(), session, output).await,
+        NetworkCommand::Ls { list: options, read } => list(options, (*read).into(), session, output).await,
         NetworkCommand::Inspect { networks, read } => {
             each(networks, output, async |network| inspect(network, (*read).into(), session, output).await).await;
             Ok(())
@@ -121,33 +121,16 @@ fn reservation(pair: &Pair) -> Reservation {
     Reservation { name: pair.key.clone(), address: pair.value.clone() }
 }
 
-async fn list(
-    filters: &[Pair],
-    quiet: bool,
-    read: ReadOptions,
-    session: &Session,
-    output: &Output,
-) -> Result<(), Failure> {
+async fn list(options: &ListOptions, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListNetworksRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing networks", session.networks().list_networks(request)).await?;
 
-    let passes = |network: &Network| {
-        accepts(filters, &network.labels, &[("id", &network.id.to_string()), ("name", &network.name)])
-    };
-    answer.networks.retain(|view| view.network.iter().any(passes));
-
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || {
-        if quiet {
-            answer
-                .networks
-                .iter()
-                .filter_map(|NetworkView { network, .. }| Some(line(&network.as_ref()?.name)))
-                .collect()
-        } else {
-            render::network::list(&answer.networks, Timestamp::now())
-        }
-    })
+    output.select(lists::NETWORKS.sieve(options), &mut answer.networks, |view| {
+        let Some(Network { id, name, labels, .. }) = &view.network else { return Vec::new() };
+        [vec![("id", id.to_string()), ("name", name.clone())], label_facts(labels)].concat()
+    });
+    output.list(options, &answer, || render::network::list(&answer.networks, Timestamp::now()))
 }
 
 async fn inspect(network: &str, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {

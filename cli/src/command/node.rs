@@ -7,7 +7,7 @@ use pontoon_proto::v1::{
 };
 
 use super::{each, line, takeover};
-use crate::args::{LabelChange, NodeCommand, Pair, accepts};
+use crate::args::{Facts, LabelChange, ListOptions, NodeCommand, label_facts, lists};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -15,7 +15,7 @@ use crate::session::{Kind, Session};
 
 pub(super) async fn run(command: &NodeCommand, session: &Session, output: &Output) -> Result<(), Failure> {
     match command {
-        NodeCommand::Ls { filters, quiet, read } => list(filters, *quiet, (*read).into(), session, output).await,
+        NodeCommand::Ls { list: options, read } => list(options, (*read).into(), session, output).await,
         NodeCommand::Inspect { nodes, read } => {
             each(nodes, output, async |node| inspect(node, (*read).into(), session, output).await).await;
             Ok(())
@@ -87,34 +87,28 @@ async fn move_to(
     output.message(&answer, || line(answer.node.as_ref().map_or("", |node| &node.name)))
 }
 
-async fn list(
-    filters: &[Pair],
-    quiet: bool,
-    read: ReadOptions,
-    session: &Session,
-    output: &Output,
-) -> Result<(), Failure> {
+async fn list(options: &ListOptions, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListNodesRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing nodes", session.nodes().list_nodes(request)).await?;
-    answer.nodes.retain(|member| {
-        let state = render::node::state_name(member).replace(' ', "-");
-        // The leader is a voter, too.
-        let votes = if member.voter { "voter" } else { "" };
-        member.node.iter().any(|node| {
-            let id = node.id.to_string();
-            let fields =
-                [("role", member.role()), ("role", votes), ("id", &id), ("name", &node.name), ("state", &state)];
-            accepts(filters, &node.labels, &fields)
-        })
-    });
+
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || {
-        if quiet {
-            answer.nodes.iter().filter_map(|Member { node, .. }| Some(line(&node.as_ref()?.name))).collect()
-        } else {
-            render::node::list(&answer.nodes, Timestamp::now())
-        }
-    })
+    output.select(lists::NODES.sieve(options), &mut answer.nodes, facts);
+    output.list(options, &answer, || render::node::list(&answer.nodes, Timestamp::now()))
+}
+
+fn facts(member: &Member) -> Facts {
+    let Some(node) = &member.node else { return Vec::new() };
+    let mut facts = label_facts(&node.labels);
+
+    facts.extend([
+        ("id", node.id.to_string()),
+        ("name", node.name.clone()),
+        ("role", member.role().to_owned()),
+        ("state", render::node::state_name(member).replace(' ', "-")),
+    ]);
+    // The leader is a voter, too.
+    facts.extend(member.voter.then(|| ("role", "voter".to_owned())));
+    facts
 }
 
 async fn inspect(node: &str, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {

@@ -3,12 +3,12 @@
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     CreateEgressRuleRequest, CreateRuleRequest, ListDropsRequest, ListDropsResponse, ListPoliciesRequest,
-    ListPoliciesResponse, PolicyMode, PolicyResponse, PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
+    ListPoliciesResponse, Party, PolicyMode, PolicyResponse, PolicyView, RemoveRulesRequest, SetPolicyModeRequest,
 };
 
 use super::line;
 use super::repeat::Creation;
-use crate::args::{AllowArgs, PolicyCommand, ReadArgs};
+use crate::args::{AllowArgs, ListOptions, PolicyCommand, ReadArgs, lists, port_facts};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -39,33 +39,66 @@ pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Out
             print(&session.call(Kind::WORK, "setting the mode", send).await?, output, mode_line)
         }
         PolicyCommand::Allow(args) => print(&allow(args, session, output).await?, output, id_lines),
-        PolicyCommand::Ls { network, quiet, read } => {
-            let answer = list(network.as_deref().unwrap_or_default(), *read, session, output).await?;
-            output.message(&answer, || {
-                if *quiet {
-                    answer.policies.iter().map(id_lines).collect()
-                } else {
-                    render::policy::list(&answer.policies)
-                }
-            })
+        PolicyCommand::Ls { network, list: options, read } => {
+            let mut answer = list(network.as_deref().unwrap_or_default(), *read, session, output).await?;
+            select_rules(&mut answer.policies, options, output);
+            output.list(options, &answer, || render::policy::list(&answer.policies))
         }
         PolicyCommand::Rm { network, rules, all } => {
             let request = RemoveRulesRequest { network: network.clone(), rules: rules.clone(), all: *all };
             let answer = session.call(Kind::WORK, "removing rules", session.policies().remove_rules(request)).await?;
             print(&answer, output, id_lines)
         }
-        PolicyCommand::Drops { network, suggest, labels } => {
+        PolicyCommand::Drops { network, suggest, labels, list: options } => {
             session.require(&[SUGGESTED_LABELS.needed_by("--labels", *labels)]).await?;
-            let answer = drops(network, session, output).await?;
+            let mut answer = drops(network, session, output).await?;
             let daemon_option = session.daemon_option.as_deref();
 
-            output.message(&answer, || match (suggest, labels) {
-                (true, true) => render::policy::labels(&answer, daemon_option),
-                (true, false) => render::policy::suggestions(&answer, daemon_option),
-                (false, _) => render::policy::drops(&answer, Timestamp::now()),
-            })
+            if *suggest {
+                let text = if *labels { render::policy::labels } else { render::policy::suggestions };
+                return output.message(&answer, || text(&answer, daemon_option));
+            }
+            select_drops(&mut answer, options, output);
+            output.list(options, &answer, || render::policy::drops(&answer, Timestamp::now()))
         }
     }
+}
+
+/// Keeps the rules that pass the filters, and the networks with such a rule.
+fn select_rules(policies: &mut Vec<PolicyView>, options: &ListOptions, output: &Output) {
+    let mut sieve = lists::RULES.sieve(options);
+
+    policies.retain_mut(|policy| {
+        let network = ("network", policy.network_name.clone());
+        for (kind, rules) in [("policy", &mut policy.rules), ("egress", &mut policy.egress_rules)] {
+            rules.retain(|view| {
+                let id = render::policy::id(view).unwrap_or_default();
+                sieve.passes(vec![
+                    network.clone(),
+                    ("kind", kind.to_owned()),
+                    ("id", id),
+                    ("source", view.origin.clone()),
+                ])
+            });
+        }
+
+        // A network without rules has a row for its mode.
+        !policy.rules.is_empty() || !policy.egress_rules.is_empty() || sieve.passes(vec![network])
+    });
+    output.unmatched(&sieve);
+}
+
+/// Keeps the drops that pass the filters.
+fn select_drops(answer: &mut ListDropsResponse, options: &ListOptions, output: &Output) {
+    let mut sieve = lists::DROPS.sieve(options);
+    let name = |party: &Option<Party>| party.clone().unwrap_or_default().name;
+    let facts = |kind: &str, from, to, port: &str| {
+        [vec![("kind", kind.to_owned()), ("from", from), ("to", to)], port_facts(port)].concat()
+    };
+
+    answer.drops.retain(|drop| sieve.passes(facts("policy", name(&drop.from), name(&drop.to), &drop.port)));
+    answer.egress_drops.retain(|drop| sieve.passes(facts("egress", name(&drop.from), drop.out.clone(), &drop.port)));
+    output.unmatched(&sieve);
 }
 
 /// Creates a rule of either kind.

@@ -3,12 +3,14 @@
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     CreateServiceRequest, DrainBackendRequest, InspectServiceRequest, ListServicesRequest, ListServicesResponse,
-    PublishPortsRequest, RemoveServiceRequest, ServiceResponse, ServiceView, UnpublishPortsRequest,
+    PublishPortsRequest, PublishedPort, RemoveServiceRequest, ServiceResponse, ServiceView, UnpublishPortsRequest,
 };
 
 use super::repeat::Creation;
 use super::{each, line};
-use crate::args::{CreateServiceArgs, DrainArgs, ListArgs, PublishCommand, ReadArgs, ServiceCommand};
+use crate::args::{
+    CreateServiceArgs, DrainArgs, ListArgs, PublishCommand, ReadArgs, ServiceCommand, lists, port_facts,
+};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -18,14 +20,16 @@ pub(super) async fn run(command: &ServiceCommand, session: &Session, output: &Ou
     match command {
         ServiceCommand::Create(args) => create(args, session, output).await,
         ServiceCommand::Ls(args) => {
-            let answer = list(args, session, output).await?;
-            output.message(&answer, || {
-                if args.quiet {
-                    render::service::names(&answer.services).iter().map(|name| line(name)).collect()
-                } else {
-                    render::service::list(&answer.services, Timestamp::now())
-                }
-            })
+            let mut answer = list(args, session, output).await?;
+            output.select(lists::SERVICES.sieve(&args.list), &mut answer.services, |view| {
+                let Some(service) = &view.service else { return Vec::new() };
+                vec![
+                    ("id", service.id.to_string()),
+                    ("name", service.name.clone()),
+                    ("network", view.network_name.clone()),
+                ]
+            });
+            output.list(&args.list, &answer, || render::service::list(&answer.services, Timestamp::now()))
         }
         ServiceCommand::Inspect { services, read } => {
             each(&services.names(), output, async |service| inspect(service, *read, session, output).await).await;
@@ -46,20 +50,22 @@ pub(super) async fn publish(command: &PublishCommand, session: &Session, output:
             let creation = Creation { session, output, option: *repeat };
             let send = async |request| session.balancer().publish_ports(request).await;
             let answer = creation.call(Kind::WORK, "opening ports", request, send).await?;
-            print(&answer, output, |_| render::service::ports(answer.service.as_slice()))
+            print(&answer, output, |_| render::service::ports(answer.service.as_slice()).text())
         }
         PublishCommand::Ls(args) => {
             let mut answer = list(args, session, output).await?;
+            let mut sieve = lists::PORTS.sieve(&args.list);
+            for view in &mut answer.services {
+                let own =
+                    vec![("network", view.network_name.clone()), ("service", render::service::name(view).to_owned())];
+                let mut passes =
+                    |published: &PublishedPort| sieve.passes([own.clone(), port_facts(&published.port)].concat());
+                view.ports.retain(|view| view.port.as_ref().is_some_and(&mut passes));
+            }
             answer.services.retain(|view| !view.ports.is_empty());
 
-            let ports = answer.services.iter().flat_map(|view| &view.ports).flat_map(|view| &view.port);
-            output.message(&answer, || {
-                if args.quiet {
-                    ports.map(|published| line(&published.port)).collect()
-                } else {
-                    render::service::ports(&answer.services)
-                }
-            })
+            output.unmatched(&sieve);
+            output.list(&args.list, &answer, || render::service::ports(&answer.services))
         }
         PublishCommand::Rm { service, ports } => {
             let request = UnpublishPortsRequest { service: service.name(), ports: ports.clone() };

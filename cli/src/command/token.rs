@@ -1,14 +1,12 @@
 //! `pontoon token`.
 
-use std::collections::BTreeMap;
-
 use jiff::Timestamp;
 use pontoon_proto::v1::{
     CreateTokenRequest, ListTokensRequest, ReadOptions, RevokeTokenRequest, RotateTokenRequest, Token, TokenRole,
 };
 
 use super::{each, line};
-use crate::args::{Pair, TokenCommand, accepts};
+use crate::args::{ListOptions, TokenCommand, lists};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -32,7 +30,7 @@ pub(super) async fn run(command: &TokenCommand, session: &Session, output: &Outp
             let answer = session.call(Kind::WRITE, &waiting, session.tokens().rotate_token(request)).await?;
             output.message(&answer, || made(print.quiet, &answer.join_token, answer.token.as_ref()))
         }
-        TokenCommand::Ls { filters, quiet, read } => list(filters, *quiet, (*read).into(), session, output).await,
+        TokenCommand::Ls { list: options, read } => list(options, (*read).into(), session, output).await,
         TokenCommand::Rm { tokens } => {
             each(tokens, output, async |token| revoke(token, session, output).await).await;
             Ok(())
@@ -44,27 +42,15 @@ fn made(quiet: bool, join_token: &str, token: Option<&Token>) -> String {
     if quiet { line(join_token) } else { render::token::made(join_token, token, Timestamp::now()) }
 }
 
-async fn list(
-    filters: &[Pair],
-    quiet: bool,
-    read: ReadOptions,
-    session: &Session,
-    output: &Output,
-) -> Result<(), Failure> {
+async fn list(options: &ListOptions, read: ReadOptions, session: &Session, output: &Output) -> Result<(), Failure> {
     let request = ListTokensRequest { read: Some(read) };
     let mut answer = session.call(Kind::READ, "listing tokens", session.tokens().list_tokens(request)).await?;
     let now = Timestamp::now();
-    answer
-        .tokens
-        .retain(|token| accepts(filters, &BTreeMap::new(), &[("state", render::token::state_name(token, now))]));
+    let facts = |token: &Token| vec![("state", render::token::state_name(token, now).to_owned())];
+
     output.freshness(answer.freshness.as_ref());
-    output.message(&answer, || {
-        if quiet {
-            answer.tokens.iter().map(|token| line(&token.id)).collect()
-        } else {
-            render::token::list(&answer.tokens, now)
-        }
-    })
+    output.select(lists::TOKENS.sieve(options), &mut answer.tokens, facts);
+    output.list(options, &answer, || render::token::list(&answer.tokens, now))
 }
 
 async fn revoke(token: &str, session: &Session, output: &Output) -> Result<(), Failure> {

@@ -2,7 +2,8 @@
 
 use pontoon_proto::v1::{AddressView, MovableAddress};
 
-use super::{list as join, quoted, table, unique_names};
+use super::{Listing, list as join, quoted, unique_names};
+use crate::args::lists;
 
 /// Returns the name of a movable address.
 pub(crate) fn name(view: &AddressView) -> &str {
@@ -15,7 +16,7 @@ pub(crate) fn names(addresses: &[AddressView]) -> Vec<String> {
 }
 
 /// Formats all movable addresses.
-pub(crate) fn list(addresses: &[AddressView]) -> String {
+pub(crate) fn list(addresses: &[AddressView]) -> Listing {
     let rows = addresses.iter().map(|view| {
         let address = view.address.clone().unwrap_or_default();
         let selector = selector(&address);
@@ -29,7 +30,7 @@ pub(crate) fn list(addresses: &[AddressView]) -> String {
             join(&view.holders),
         ]
     });
-    table(&["ID", "NAME", "NETWORK", "ADDRESS", "SELECTOR", "SELECTED", "HOLDER"], rows)
+    Listing::new(lists::ADDRESSES, rows, names(addresses))
 }
 
 /// Describes the containers that may take an address.

@@ -7,7 +7,8 @@ use pontoon_proto::ContextFile;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{Admin, Audited, Role};
 
-use super::{ago, has_passed, name, or_none, table, time};
+use super::{Listing, ago, has_passed, name, or_none, table, time};
+use crate::args::lists;
 use crate::context::Listed;
 use crate::host::Context;
 
@@ -27,12 +28,12 @@ pub(crate) fn created(admin: Option<&Admin>, file: &Path, now: Timestamp) -> Str
 }
 
 /// Formats the remote administrators.
-pub(crate) fn list(admins: &[Admin], now: Timestamp) -> String {
+pub(crate) fn list(admins: &[Admin], now: Timestamp) -> Listing {
     let rows = admins.iter().map(|admin| {
         let state = state(admin.until_ms, now);
         [admin.id.to_string(), admin.name.clone(), name::<Role>(admin.role), state, ago(admin.created_ms, now)]
     });
-    table(&["ID", "NAME", "ROLE", "STATE", "CREATED"], rows)
+    Listing::new(lists::ADMINS, rows, admins.iter().map(|admin| admin.name.clone()))
 }
 
 /// Returns the state of a certificate.
@@ -45,13 +46,13 @@ fn state(until_ms: u64, now: Timestamp) -> String {
 }
 
 /// Formats the audit log.
-pub(crate) fn audit(audit: &[Audited]) -> String {
+pub(crate) fn audit(audit: &[Audited]) -> Listing {
     let rows = audit.iter().map(|audited| {
         let origin = audited.origin.clone().unwrap_or_default();
         let from = format!("{} (node {})", origin.from, audited.node);
         [audited.index.to_string(), time(audited.time_ms), origin.who, from, audited.what.clone()]
     });
-    table(&["INDEX", "TIME", "WHO", "FROM", "WHAT"], rows)
+    Listing::new(lists::AUDIT, rows, audit.iter().map(|audited| audited.index.to_string()))
 }
 
 /// Formats a new context.
@@ -66,12 +67,20 @@ pub(crate) fn added(context: &Context, is_current: bool) -> String {
 }
 
 /// Formats all contexts.
-pub(crate) fn contexts(contexts: &[Listed], now: Timestamp) -> String {
-    let rows = contexts.iter().map(|context| {
-        let current = if context.current { "*" } else { "" };
+pub(crate) fn contexts(contexts: &[Listed], now: Timestamp) -> Listing {
+    let cells = |context: &Listed, name: String| {
         let state = if context.until_ms == 0 { or_none("") } else { state(context.until_ms, now) };
         let [cluster, admin, role] = [&context.cluster, &context.admin, &context.role].map(|text| or_none(text));
-        [format!("{}{current}", context.name), cluster, admin, role, state]
-    });
-    table(&["NAME", "CLUSTER", "ADMIN", "ROLE", "STATE"], rows)
+        vec![name, cluster, admin, role, state]
+    };
+
+    // Only the table marks the current context in its name.
+    let marked =
+        |context: &Listed| cells(context, format!("{}{}", context.name, if context.current { "*" } else { "" }));
+    let text = table(lists::CONTEXTS.columns, contexts.iter().map(marked));
+
+    let rows = contexts
+        .iter()
+        .map(|context| [cells(context, context.name.clone()), vec![context.current.to_string()]].concat());
+    Listing::new(lists::CONTEXTS, rows, contexts.iter().map(|context| context.name.clone())).with_text(text)
 }

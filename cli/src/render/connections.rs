@@ -2,15 +2,24 @@
 
 use pontoon_proto::v1::{Connection, Talker};
 
-use super::{container, or_none, table};
+use super::{Listing, container, or_none};
+use crate::args::{Facts, lists, port_facts};
 
 /// Note on the traffic that a sample of sockets misses.
 pub(crate) const LIMITS: &str = "note: CLOSED counts the last minute. This sample misses connections that were reset, \
                                  most UDP, pings, and the way out\n";
 
 /// Formats the connections.
-pub(crate) fn list(connections: &[Connection]) -> String {
-    table(&["NETWORK", "FROM", "TO", "PORT", "SERVICE", "OPEN", "CLOSED", "REFUSED"], connections.iter().map(row))
+pub(crate) fn list(connections: &[Connection]) -> Listing {
+    let clients = connections.iter().filter_map(|connection| Some(connection.from.as_ref()?.name.clone()));
+    Listing::new(lists::CONNECTIONS, connections.iter().map(row), clients).with_distinct_names()
+}
+
+/// Returns the values for `--filter`.
+pub(crate) fn facts(connection: &Connection) -> Facts {
+    let [network, from, to, ..] = row(connection);
+    let own = vec![("network", network), ("from", from), ("to", to), ("service", connection.service.clone())];
+    [own, port_facts(&connection.port)].concat()
 }
 
 fn row(connection: &Connection) -> [String; 8] {

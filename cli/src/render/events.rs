@@ -3,7 +3,19 @@
 use pontoon_proto::v1::{Event, EventFilter, Level, StreamEventsResponse};
 use pontoon_proto::{one_line, short_name};
 
-use super::time;
+use super::{Listing, time};
+use crate::args::EVENTS;
+
+/// Formats one part of the stream of events.
+pub(crate) fn list(events: &[Event]) -> Listing {
+    let rows = events.iter().cloned().map(|event| {
+        let Event { time_ms, level, text, r#type, action, node, network, container, service, .. } = event;
+        [time(time_ms), short_name::<Level>(level), text, r#type, action, node, network, container, service]
+    });
+
+    let texts = events.iter().map(|event| one_line(&event.text));
+    Listing::new(EVENTS, rows, texts).with_text(events.iter().map(line).collect())
+}
 
 /// Formats an event. The columns have fixed widths, because further events may follow.
 pub(crate) fn line(event: &Event) -> String {

@@ -3,10 +3,11 @@
 use pontoon_proto::HOST_DNS_PORT;
 use pontoon_proto::v1::{ExposeResponse, ExposureView};
 
-use super::{block, list as join, quoted, section, table};
+use super::{Listing, block, list as join, quoted, section};
+use crate::args::lists;
 
 /// Formats the exposed hosts.
-pub(crate) fn list(hosts: &[ExposureView]) -> String {
+pub(crate) fn list(hosts: &[ExposureView]) -> Listing {
     let rows = hosts.iter().map(|view| {
         let exposure = view.exposure.clone().unwrap_or_default();
         [
@@ -17,7 +18,7 @@ pub(crate) fn list(hosts: &[ExposureView]) -> String {
             join(&exposure.route_for),
         ]
     });
-    table(&["NETWORK", "NODE", "ADDRESS", "ALLOW IN", "ROUTE FOR"], rows)
+    Listing::new(lists::EXPOSURES, rows, hosts.iter().filter_map(|view| view.addresses.first().cloned()))
 }
 
 /// Formats this host on a network, with the settings that resolvers and outside clients need.
@@ -125,7 +126,7 @@ Each client needs a route; HOST is this host's address on the client's network:
     #[test]
     fn each_exposed_host_has_a_row() {
         golden(
-            &list(&[host("10.0.0.200", None)]),
+            &list(&[host("10.0.0.200", None)]).text(),
             "
 NETWORK   NODE    ADDRESS      ALLOW IN   ROUTE FOR
 app       host1   10.0.0.200   9100/tcp   -

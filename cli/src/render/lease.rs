@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 use jiff::Timestamp;
 use pontoon_proto::v1::{InspectLeaseResponse, LeaseView, PastHolder};
 
-use super::{ago, block, container, or_none, quoted, section, since, table, time};
+use super::{Listing, ago, block, container, or_none, quoted, section, since, table, time};
+use crate::args::lists;
 
 /// Formats all leases.
-pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
+pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> Listing {
     let rows = leases.iter().map(|view| {
         let lease = view.lease.clone().unwrap_or_default();
         let state = view.condition();
@@ -17,7 +18,7 @@ pub(crate) fn list(leases: &[LeaseView], now: Timestamp) -> String {
         let mac = or_none(&view.mac);
         [quoted(&view.network_name), lease.address, state, holder, node, mac, ago(lease.since_ms, now)]
     });
-    table(&["NETWORK", "ADDRESS", "STATE", "NAME", "NODE", "MAC", "SINCE"], rows)
+    Listing::new(lists::LEASES, rows, leases.iter().filter_map(|view| Some(view.lease.as_ref()?.address.clone())))
 }
 
 /// Formats one address with its current and previous holders.

@@ -5,14 +5,17 @@ pub(crate) mod admin;
 pub(crate) mod backup;
 pub(crate) mod cluster;
 pub(crate) mod connections;
+mod cures;
 pub(crate) mod dns;
 pub(crate) mod doctor;
 pub(crate) mod endpoint;
 pub(crate) mod events;
 pub(crate) mod expose;
 pub(crate) mod lease;
+mod listing;
 pub(crate) mod network;
 pub(crate) mod node;
+mod outage;
 pub(crate) mod ping;
 pub(crate) mod policy;
 pub(crate) mod ps;
@@ -31,6 +34,8 @@ use jiff::fmt::friendly::{Designator, Spacing, SpanPrinter};
 use jiff::{Span, Timestamp};
 use pontoon_proto::v1::Freshness;
 use pontoon_proto::{one_line, short_name as name};
+
+pub(crate) use listing::Listing;
 
 /// Number of hexadecimal digits in an engine's id of a container.
 const ID_DIGITS: usize = 64;
@@ -54,7 +59,7 @@ pub(crate) fn banner(freshness: &Freshness) -> Option<String> {
     let Freshness { applied_index, applied_ms, .. } = freshness;
     let time = time(*applied_ms);
     Some(format!(
-        "warning: this output shows the replica of this node at index {applied_index}, {time}; later writes are \
+        "warning: this output shows this host's own copy of the cluster's data, at index {applied_index}, {time}; later changes are \
          missing: {reason}\n"
     ))
 }

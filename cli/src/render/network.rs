@@ -4,7 +4,8 @@ use jiff::Timestamp;
 use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
 use pontoon_proto::{ShortName, one_line};
 
-use super::{ago, block, endpoint, labels, list as join, or_none, quoted, section, since, table};
+use super::{Listing, ago, block, endpoint, labels, list as join, or_none, quoted, section, since, table};
+use crate::args::lists;
 
 /// Label of a network with the mode of its policy.
 pub(crate) const POLICY_LABEL: &str = "pontoon.policy";
@@ -12,7 +13,7 @@ pub(crate) const POLICY_LABEL: &str = "pontoon.policy";
 pub(crate) const EGRESS_LABEL: &str = "pontoon.egress";
 
 /// Formats all networks.
-pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
+pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> Listing {
     let rows = networks.iter().map(|view| {
         let network = view.network.clone().unwrap_or_default();
         let encrypted = network.encryption().to_owned();
@@ -33,7 +34,7 @@ pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> String {
             created,
         ]
     });
-    table(&["ID", "NAME", "VNI", "SUBNET", "MTU", "INTERNAL", "ENCRYPTED", "CONTAINERS", "CREATED"], rows)
+    Listing::new(lists::NETWORKS, rows, networks.iter().filter_map(|view| Some(view.network.as_ref()?.name.clone())))
 }
 
 /// Formats a network with its containers on all hosts and its reserved addresses.

@@ -7,10 +7,11 @@ use pontoon_proto::v1::{
     InspectNodeResponse, Member, Node, NodeState, Standing, TakeOverResponse, Tunnel, TunnelStatus, Voting,
 };
 
-use super::{ago, block, endpoint, labels, list as join, name, or_none, section, since, table};
+use super::{Listing, ago, block, endpoint, labels, list as join, name, or_none, section, since, table};
+use crate::args::lists;
 
 /// Formats all nodes.
-pub(crate) fn list(nodes: &[Member], now: Timestamp) -> String {
+pub(crate) fn list(nodes: &[Member], now: Timestamp) -> Listing {
     let rows = nodes.iter().map(|member| {
         let Node { id, name: node_name, advertise, data_addr, version, joined_ms, .. } =
             member.node.clone().unwrap_or_default();
@@ -18,7 +19,7 @@ pub(crate) fn list(nodes: &[Member], now: Timestamp) -> String {
         let joined = ago(joined_ms, now);
         [id.to_string(), node_name, state, member.role().to_owned(), advertise, data_addr, or_none(&version), joined]
     });
-    table(&["ID", "NAME", "STATE", "ROLE", "ADDRESS", "VTEP", "VERSION", "JOINED"], rows)
+    Listing::new(lists::NODES, rows, nodes.iter().filter_map(|member| Some(member.node.as_ref()?.name.clone())))
 }
 
 /// Formats the addresses of a takeover.

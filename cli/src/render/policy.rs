@@ -6,7 +6,8 @@ use pontoon_proto::v1::{
     EgressDrop, ListDropsResponse, Party, PolicyDrop, PolicyMode, PolicyRule, PolicyView, RuleView, SuggestedLabel,
 };
 
-use super::{NONE, ago, container, list as join, name, or_none, quoted, table};
+use super::{Listing, NONE, ago, container, list as join, name, or_none, quoted, table};
+use crate::args::lists;
 
 /// Headings for the cells of a rule.
 const RULE_HEADINGS: [&str; 7] = ["ID", "FROM", "TO", "PORTS", "CLIENTS", "SERVERS", "SOURCE"];
@@ -27,8 +28,28 @@ pub(crate) fn id(view: &RuleView) -> Option<String> {
     view.rule.as_ref().filter(|rule| rule.id != 0).map(|rule| rule.id.to_string())
 }
 
-/// Formats the rules of networks, with a table for each kind in use.
-pub(crate) fn list(policies: &[PolicyView]) -> String {
+/// Formats the rules of networks.
+pub(crate) fn list(policies: &[PolicyView]) -> Listing {
+    let mut rows = Vec::new();
+    for policy in policies {
+        let row = |mode_number, cells: [String; RULE_HEADINGS.len()], kind: &str| {
+            let start = [quoted(&policy.network_name), mode(mode_number)];
+            Vec::from_iter(start.into_iter().chain(cells).chain([kind.to_owned()]))
+        };
+
+        rows.extend(policy.rules.iter().map(|view| row(policy.mode, cells(view), "policy")));
+        rows.extend(policy.egress_rules.iter().map(|view| {
+            let [id, from, out, ports, clients, source] = egress_cells(view);
+            row(policy.egress_mode, [id, from, out, ports, clients, String::new(), source], "egress")
+        }));
+    }
+
+    let ids = policies.iter().flat_map(|policy| policy.rules.iter().chain(&policy.egress_rules)).filter_map(id);
+    Listing::new(lists::RULES, rows, ids).with_text(tables(policies))
+}
+
+/// Formats a table for each kind of rules in use.
+fn tables(policies: &[PolicyView]) -> String {
     let mut within = Vec::new();
     let mut outside = Vec::new();
 
@@ -99,7 +120,7 @@ fn names(named: &[String], count: u32) -> String {
 }
 
 /// Formats the connections that had no rule, with a table for each kind of rules in use.
-pub(crate) fn drops(answer: &ListDropsResponse, now: Timestamp) -> String {
+pub(crate) fn drops(answer: &ListDropsResponse, now: Timestamp) -> Listing {
     let last = |age_ms| ago(now.as_millisecond().unsigned_abs().saturating_sub(age_ms), now);
     let yes_or_no = |allowed| if allowed { "yes" } else { "no" }.to_owned();
     let end = |end: &Option<Party>| end.as_ref().map(party).unwrap_or_default();
@@ -115,12 +136,17 @@ pub(crate) fn drops(answer: &ListDropsResponse, now: Timestamp) -> String {
     let has_egress = is_on(answer.egress_mode()) || !answer.egress_drops.is_empty();
     let mut tables = Vec::new();
     if !has_egress || is_on(answer.mode()) || !answer.drops.is_empty() {
-        tables.push(table(&["FROM", "TO", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], within));
+        tables.push(table(lists::DROPS.columns, within.clone()));
     }
     if has_egress {
-        tables.push(table(&["FROM", "OUT", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], outside));
+        tables.push(table(&["FROM", "OUT", "PORT", "PACKETS", "LAST", "ALLOWED NOW"], outside.clone()));
     }
-    tables.join("\n")
+
+    let with_kind = |cells: [String; 6], kind: &str| [&cells[..], &[kind.to_owned()]].concat();
+    let rows = within.map(|cells| with_kind(cells, "policy")).chain(outside.map(|cells| with_kind(cells, "egress")));
+    let clients = answer.drops.iter().map(|drop| &drop.from).chain(answer.egress_drops.iter().map(|drop| &drop.from));
+    let names = clients.flatten().map(|client| client.name.clone());
+    Listing::new(lists::DROPS, rows, names).with_distinct_names().with_text(tables.join("\n"))
 }
 
 fn party(party: &Party) -> String {

@@ -2,11 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use jiff::Timestamp;
 use pontoon_proto::short_name;
-use pontoon_proto::v1::{BackendState, Health, LeaseState, LeaseView, ServiceView};
+use pontoon_proto::v1::{BackendState, ContainerDescription, Health, LeaseState, LeaseView, ServiceView};
 use serde::Serialize;
 
-use super::{NONE, container, list, quoted, table};
+use super::service::port_ranges;
+use super::{Listing, NONE, ago, container, list, or_none, quoted, time};
+use crate::args::{Facts, label_facts, lists};
 
 /// Containers of all hosts.
 #[derive(Debug, Serialize)]
@@ -27,6 +30,84 @@ pub(crate) struct Container {
     /// Result of the health check: `none` without a check, and `unknown` on a dead host.
     health: String,
     services: Vec<Selection>,
+    /// The engine's id. Empty without an engine, and if the host has not answered, as is the image.
+    id: String,
+    image: String,
+    /// Creation time, in milliseconds since the Unix epoch. Without the host's answer, the age of an address stands in.
+    created_ms: u64,
+    /// Ports of `-p`, and then the published ports of the container's services.
+    ports: Vec<String>,
+    /// Labels that the filters name.
+    #[serde(skip)]
+    labels: BTreeMap<String, String>,
+}
+
+impl Container {
+    /// Returns a container without its networks and services.
+    fn new(view: &LeaseView, state: String, described: ContainerDescription) -> Self {
+        let ContainerDescription { id, image, created_ms, ports, labels, .. } = described;
+        let lease = view.lease.clone().unwrap_or_default();
+
+        Self {
+            name: container(&lease.name),
+            node: view.node_name.clone(),
+            state,
+            networks: BTreeMap::new(),
+            health: health(view),
+            services: Vec::new(),
+            id,
+            image,
+            created_ms: if created_ms == 0 { lease.since_ms } else { created_ms },
+            ports,
+            labels,
+        }
+    }
+
+    /// Returns the values for `--filter`.
+    pub(crate) fn facts(&self) -> Facts {
+        let state = self.state.split(" (").next().unwrap_or_default();
+        let status = match state {
+            "pending" => "created",
+            "active" | "waiting" => "running",
+            "stopped" => "exited",
+            _ => "",
+        };
+
+        let mut facts = label_facts(&self.labels);
+        facts.extend([
+            ("health", self.health.clone()),
+            ("id", self.id.clone()),
+            ("id", container(&self.id)),
+            ("name", self.name.clone()),
+            ("node", self.node.clone()),
+            ("state", state.replace(' ', "-")),
+            ("status", status.to_owned()),
+        ]);
+        facts.extend(self.networks.keys().map(|name| ("network", name.clone())));
+        facts.extend(self.services.iter().map(|service| ("service", service.name.clone())));
+
+        // An image without a tag stands for each tag. A colon before a slash belongs to the port of a registry.
+        let untagged = self.image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map(|(name, _)| name);
+        for image in untagged.into_iter().chain([self.image.as_str()]) {
+            facts.extend(["image", "ancestor"].map(|key| (key, image.to_owned())));
+        }
+        facts
+    }
+
+    /// Returns the cells for [`lists::CONTAINERS`].
+    fn cells(&self, now: Timestamp) -> Vec<String> {
+        let Self { name, node, state, networks, health, services, id, image, created_ms, ports, .. } = self;
+        let names: Vec<String> = networks.keys().map(|name| quoted(name)).collect();
+        let addresses: Vec<String> = networks.values().flatten().cloned().collect();
+        let services: Vec<String> = services.iter().map(Selection::text).collect();
+        let health = if health == "none" { NONE } else { health }.to_owned();
+        let age = ago(*created_ms, now);
+
+        let place = [name.clone(), node.clone(), state.clone(), list(&names), list(&addresses)];
+        let details = [health, list(&services), or_none(image), age.clone(), list(ports)];
+        let extras = [container(id), name.clone(), state.clone(), time(*created_ms), age];
+        [place, details, extras].concat()
+    }
 }
 
 /// A service that selects a container.
@@ -36,6 +117,9 @@ struct Selection {
     network: String,
     /// State of the container as a backend.
     state: String,
+    /// Published ports of the service.
+    #[serde(skip)]
+    ports: Vec<String>,
 }
 
 impl Selection {
@@ -44,11 +128,13 @@ impl Selection {
         let mut found = BTreeMap::<u64, Vec<Self>>::new();
         for view in services {
             let Some(service) = &view.service else { continue };
+            let ports = port_ranges(&service.published);
             for backend in &view.backends {
                 found.entry(backend.endpoint).or_default().push(Self {
                     name: service.name.clone(),
                     network: view.network_name.clone(),
                     state: short_name::<BackendState>(backend.state),
+                    ports: ports.clone(),
                 });
             }
         }
@@ -81,49 +167,54 @@ fn health(view: &LeaseView) -> String {
     }
 }
 
+/// Returns a lease without the health `starting` that each container has until its engine has described it.
+fn without_assumed_health(view: &LeaseView, described: &ContainerDescription) -> LeaseView {
+    let is_running = view.lease.iter().any(|lease| lease.state() == LeaseState::Active);
+    let is_assumed = view.health() == Health::Starting && (!is_running || described.lacks_health_check);
+
+    LeaseView { health: if is_assumed { Health::Unspecified.into() } else { view.health }, ..view.clone() }
+}
+
 impl Listed {
     /// Groups leases by their containers. With `all`, stopped containers are included.
-    pub(crate) fn of(leases: &[LeaseView], services: &[ServiceView], all: bool) -> Self {
+    pub(crate) fn of(
+        leases: &[LeaseView],
+        services: &[ServiceView],
+        descriptions: &[ContainerDescription],
+        all: bool,
+    ) -> Self {
         let mut containers = BTreeMap::new();
         let mut selections = Selection::by_endpoint(services);
+        let descriptions = BTreeMap::from_iter(descriptions.iter().map(|own| ((&own.node_name, &own.name), own)));
 
         for view in leases.iter().filter(|view| !view.host) {
             let Some(lease) = &view.lease else { continue };
+            let described = descriptions.get(&(&view.node_name, &lease.name)).copied().cloned().unwrap_or_default();
+            let view = without_assumed_health(view, &described);
             let state = match lease.state() {
                 LeaseState::Active | LeaseState::Pending => view.condition(),
                 LeaseState::Kept if all => "stopped".to_owned(),
                 _ => continue,
             };
 
-            let name = container(&lease.name);
-            let key = RowKey { name: name.clone(), node: view.node_name.clone(), lease_state: lease.state };
-            let row = containers.entry(key).or_insert_with(|| Container {
-                name,
-                node: view.node_name.clone(),
-                state,
-                networks: BTreeMap::new(),
-                health: health(view),
-                services: Vec::new(),
-            });
+            let key = RowKey { name: container(&lease.name), node: view.node_name.clone(), lease_state: lease.state };
+            let row = containers.entry(key).or_insert_with(|| Container::new(&view, state, described));
+            row.networks.entry(view.network_name.clone()).or_default().push(lease.address.clone());
 
             // An endpoint has a lease for each family. The first lease takes the services, so that they appear once.
-            row.services.extend(selections.remove(&lease.endpoint).unwrap_or_default());
-            row.networks.entry(view.network_name.clone()).or_default().push(lease.address.clone());
+            for selection in selections.remove(&lease.endpoint).unwrap_or_default() {
+                row.ports.extend(selection.ports.iter().filter(|_| lease.state() != LeaseState::Kept).cloned());
+                row.services.push(selection);
+            }
         }
 
         Self { containers: containers.into_values().collect() }
     }
 
     /// Formats the containers.
-    pub(crate) fn text(&self) -> String {
-        let rows = self.containers.iter().map(|Container { name, node, state, networks, health, services }| {
-            let names: Vec<String> = networks.keys().map(|name| quoted(name)).collect();
-            let addresses: Vec<String> = networks.values().flatten().cloned().collect();
-            let services: Vec<String> = services.iter().map(Selection::text).collect();
-            let health = if health == "none" { NONE } else { health }.to_owned();
-            [name.clone(), node.clone(), state.clone(), list(&names), list(&addresses), health, list(&services)]
-        });
-        table(&["NAME", "NODE", "STATE", "NETWORKS", "ADDRESSES", "HEALTH", "SERVICES"], rows)
+    pub(crate) fn listing(&self, now: Timestamp) -> Listing {
+        let rows = self.containers.iter().map(|container| container.cells(now));
+        Listing::new(lists::CONTAINERS, rows, self.containers.iter().map(|container| container.name.clone()))
     }
 }
 
@@ -156,13 +247,38 @@ mod tests {
                 backends: vec![BackendView { state: state.into(), ..BackendView::default() }],
                 ..ServiceView::default()
             });
+        let described = [ContainerDescription {
+            node_name: "h1".into(),
+            name: "web".into(),
+            image: "nginx".into(),
+            created_ms: 1000,
+            ports: vec!["0.0.0.0:8080->80/tcp".into()],
+            ..ContainerDescription::default()
+        }];
         let expected = "\
-NAME   NODE   STATE              NETWORKS        ADDRESSES            HEALTH    SERVICES
-old    h1     stopped            edge            10.0.0.3             -         -
-web    h1     active (healthy)   edge, \"edge \"   10.0.0.2, 10.0.1.2   healthy   api, shop (drained)
+NAME   NODE   STATE              NETWORKS        ADDRESSES            HEALTH    SERVICES              IMAGE   CREATED        PORTS
+old    h1     stopped            edge            10.0.0.3             -         -                     -       -              -
+web    h1     active (healthy)   edge, \"edge \"   10.0.0.2, 10.0.1.2   healthy   api, shop (drained)   nginx   1 minute ago   0.0.0.0:8080->80/tcp
 ";
-        assert_eq!(Listed::of(&leases, &services, true).text(), expected);
-        assert_eq!(Listed::of(&leases, &[], false).containers.len(), 1);
+        let now = Timestamp::from_second(61).unwrap();
+        assert_eq!(Listed::of(&leases, &services, &described, true).listing(now).text(), expected);
+        assert_eq!(Listed::of(&leases, &[], &[], false).containers.len(), 1);
         assert_eq!(health(&LeaseView { node_down: true, ..leases[0].clone() }), "unknown");
+    }
+
+    #[test]
+    fn a_container_without_a_health_check_shows_no_health() {
+        for (state, lacks_health_check, expected) in [
+            (LeaseState::Active, true, ["active", "none"]),
+            (LeaseState::Pending, false, ["pending", "none"]),
+            (LeaseState::Active, false, ["active (starting)", "starting"]),
+        ] {
+            let lease = Some(Lease { state: state.into(), ..Lease::default() });
+            let view = LeaseView { lease, health: Health::Starting.into(), ..LeaseView::default() };
+            let described = ContainerDescription { lacks_health_check, ..ContainerDescription::default() };
+
+            let listed = Listed::of(&[view], &[], &[described], false);
+            assert_eq!([&listed.containers[0].state, &listed.containers[0].health], expected);
+        }
     }
 }

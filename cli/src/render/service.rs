@@ -7,7 +7,8 @@ use pontoon_proto::v1::{BackendState, BackendView, PortView, PublishedPort, Serv
 use pontoon_proto::{one_line, short_name};
 
 use self::ranges::PortRange;
-use super::{ago, block, container, list as join, or_none, quoted, section, since, table, unique_names};
+use super::{Listing, ago, block, container, list as join, or_none, quoted, section, since, table, unique_names};
+use crate::args::lists;
 
 /// Maximum number of nodes that a list of ports names in one cell. `inspect` names all nodes.
 const MAX_NAMED_NODES: usize = 5;
@@ -23,7 +24,7 @@ pub(crate) fn names(services: &[ServiceView]) -> Vec<String> {
 }
 
 /// Formats all services.
-pub(crate) fn list(services: &[ServiceView], now: Timestamp) -> String {
+pub(crate) fn list(services: &[ServiceView], now: Timestamp) -> Listing {
     let rows = services.iter().map(|view| {
         let service = view.service.clone().unwrap_or_default();
         let network = quoted(&view.network_name);
@@ -32,7 +33,7 @@ pub(crate) fn list(services: &[ServiceView], now: Timestamp) -> String {
         let created = ago(service.created_ms, now);
         [service.id.to_string(), service.name, network, join(&service.addresses), ready, ports, created]
     });
-    table(&["ID", "NAME", "NETWORK", "ADDRESS", "READY", "PORTS", "CREATED"], rows)
+    Listing::new(lists::SERVICES, rows, names(services))
 }
 
 /// Formats a service with its backends and ports.
@@ -55,7 +56,7 @@ pub(crate) fn inspect(view: &ServiceView, now: Timestamp) -> String {
 }
 
 /// Formats the published ports of services.
-pub(crate) fn ports(services: &[ServiceView]) -> String {
+pub(crate) fn ports(services: &[ServiceView]) -> Listing {
     let mut rows = Vec::new();
     for service in services {
         for range in ranges::of(&service.ports) {
@@ -70,7 +71,9 @@ pub(crate) fn ports(services: &[ServiceView]) -> String {
             ]);
         }
     }
-    table(&["PORT", "TARGET", "SERVICE", "NETWORK", "OPEN ON", "TAKEN ON", "MISSING ON"], rows)
+
+    let published = services.iter().flat_map(|view| &view.ports).flat_map(|view| &view.port);
+    Listing::new(lists::PORTS, rows, published.map(|published| published.port.clone()))
 }
 
 /// Joins the names of a few nodes for one cell, or counts many nodes.
@@ -80,9 +83,14 @@ fn names_or_count(nodes: &[String]) -> String {
 
 /// Joins ports for one cell.
 pub(super) fn mappings(ports: &[PublishedPort]) -> String {
+    join(&port_ranges(ports))
+}
+
+/// Formats ports as `publish add` takes them, with adjacent ports as a range.
+pub(super) fn port_ranges(ports: &[PublishedPort]) -> Vec<String> {
     let views: Vec<PortView> =
         ports.iter().map(|port| PortView { port: Some(port.clone()), ..PortView::default() }).collect();
-    join(&ranges::of(&views).iter().flat_map(PortRange::mappings).collect::<Vec<_>>())
+    ranges::of(&views).iter().flat_map(PortRange::mappings).collect()
 }
 
 fn source(declared: bool) -> String {
@@ -158,7 +166,7 @@ mod tests {
     fn services_and_ports_have_tables() {
         let services = [service("web", "app")];
         golden(
-            &(list(&services, Timestamp::UNIX_EPOCH) + &ports(&services)),
+            &(list(&services, Timestamp::UNIX_EPOCH).text() + &ports(&services).text()),
             "
 ID   NAME   NETWORK   ADDRESS      READY   PORTS          CREATED
 17   web    app       10.0.0.200   1/2     443:8443/tcp   -

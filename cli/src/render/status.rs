@@ -10,7 +10,7 @@ use pontoon_proto::v1::{
 use super::cluster::{encryption, voters};
 use super::network::data_path;
 use super::node::{state_name, state_of};
-use super::{ago, block, list, name, or_none, section, since, table};
+use super::{ago, block, cures, list, name, or_none, outage, section, since, table};
 
 /// Maximum number of paths without `--verbose`: all paths of three hosts.
 const MAX_PATHS: usize = 6;
@@ -28,8 +28,15 @@ const FAULTS: [PathState; 3] = [PathState::Broken, PathState::Narrow, PathState:
 /// Formats the status of the daemon and its cluster: a verdict, warnings, and the members. Without `verbose`, the status
 /// of a healthy cluster has at most 24 lines.
 pub(crate) fn status(answer: &StatusResponse, verbose: bool, now: Timestamp) -> String {
-    let Verdict { level, summary: reason, .. } = verdict(answer);
-    let mut text = format!("{}: {reason}\n{}\n", name::<Level>(level), problems(answer, verbose));
+    let Verdict { level, summary: reason, cure } = verdict(answer);
+    let mut text =
+        format!("{}: {reason}\n{}{}", name::<Level>(level), outage::advice(answer), problems(answer, verbose));
+
+    // Some outages have no warning of their own.
+    if answer.leader == 0 && !answer.cluster_id.is_empty() && !text.contains(&cure) {
+        text += &format!("- {cure}\n");
+    }
+    text.push('\n');
 
     if answer.cluster_id.is_empty() {
         text += &block(&[("Version", answer.version.clone())]);
@@ -61,12 +68,12 @@ fn problems(answer: &StatusResponse, verbose: bool) -> String {
         answer.problems.iter().filter(|problem| verbose || problem.cause.is_empty()).collect();
     shown.sort_by_key(|problem| answer.problems.iter().position(|first| first.code == problem.code));
 
+    let nodes = Vec::from_iter(answer.members.iter().flat_map(|member| &member.node).map(|node| node.name.as_str()));
     let mut text = String::new();
     for kind in shown.chunk_by(|one, next| one.code == next.code) {
         text += &format!("- {} ({})\n", kind[0].title, kind[0].code);
 
-        let lines = kind.iter().flat_map(|problem| [problem.located(), problem.cure.clone()]);
-        text.extend(lines.filter(|line| !line.is_empty()).map(|line| format!("  {line}\n")));
+        text.extend(cures::lines(kind, &nodes).iter().map(|line| format!("  {line}\n")));
     }
 
     let hidden = answer.problems.len() - shown.len();
@@ -123,7 +130,7 @@ fn verdict_of_old_daemon(answer: &StatusResponse) -> (Level, String) {
 /// Returns the warnings of the daemon, and the errors of its background tasks.
 fn warnings(answer: &StatusResponse) -> Vec<String> {
     let failing = answer.tasks.iter().filter(|task| task.state() == TaskState::Failing);
-    let failing = failing.map(|task| format!("the background task {} fails: {}", task.name, task.last_error));
+    let failing = failing.map(|task| format!("the task {} of pontoond fails: {}", task.name, task.last_error));
     answer.warnings.iter().cloned().chain(failing).collect()
 }
 
@@ -204,14 +211,14 @@ fn quorum(answer: &StatusResponse) -> String {
     let voters = answer.members.iter().filter(|member| member.voter).count();
     let voters = if voters == 1 { "1 voter".to_owned() } else { format!("{voters} voters") };
     if answer.leader == 0 {
-        return format!("{} of {voters}; not reached now", answer.quorum);
+        return format!("a change needs {} of {voters}; not reached now", answer.quorum);
     }
 
     let tolerates = match answer.tolerates {
         0 => "none".to_owned(),
         more => format!("{more} more"),
     };
-    format!("{} of {voters}; {tolerates} may fail", answer.quorum)
+    format!("a change needs {} of {voters}; {tolerates} may fail", answer.quorum)
 }
 
 /// Formats the members. Without `verbose`, a long table shrinks to the members that are not ready.
@@ -234,6 +241,9 @@ fn members(answer: &StatusResponse, verbose: bool) -> String {
         )
     };
 
+    if shown.iter().any(|member| member.role() == "learner") {
+        text += "A learner has a copy of the cluster's data, but no vote on changes.\n";
+    }
     if !shows_all {
         text += &format!("{} ready; --verbose lists them\n", answer.members.len() - shown.len());
     }
@@ -431,7 +441,7 @@ mod tests {
         let listed = vec![problem("a", "", ""), problem("b", "", "a"), problem("a", "h2", "")];
         let answer = StatusResponse { problems: listed, ..hosts(1) };
 
-        let first = "- Title (a)\n  seen\n  mend\n  on node h2: seen\n  mend\n";
+        let first = "- Title (a)\n  seen\n  on node h2: seen\n  mend\n";
         assert_eq!(problems(&answer, false), format!("{first}- 1 more as a consequence; --verbose lists them\n"));
         assert_eq!(problems(&answer, true), format!("{first}- Title (b)\n  seen\n  mend\n"));
     }

@@ -90,7 +90,7 @@ fn nodes() {
     let third = Member { voter: false, node: Some(Node { version: String::new(), ..node(3) }), ..Default::default() };
     let fourth = Member { observer: true, node: Some(node(4)), ..Default::default() };
     golden(
-        &node::list(&[member(1), second, third, fourth], now()),
+        &node::list(&[member(1), second, third, fourth], now()).text(),
         "
 ID   NAME    STATE   ROLE       ADDRESS                VTEP              VERSION   JOINED
 1    host1   ready   leader     192.168.140.200:7300   192.168.140.200   0.1.0     3 minutes ago
@@ -99,7 +99,7 @@ ID   NAME    STATE   ROLE       ADDRESS                VTEP              VERSION
 4    host4   ready   observer   192.168.140.203:7300   192.168.140.203   0.1.0     3 minutes ago
 ",
     );
-    golden(&node::list(&[], now()), "ID   NAME   STATE   ROLE   ADDRESS   VTEP   VERSION   JOINED\n");
+    golden(&node::list(&[], now()).text(), "ID   NAME   STATE   ROLE   ADDRESS   VTEP   VERSION   JOINED\n");
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn networks() {
     let views =
         [NetworkView { network: Some(network()), endpoints: 2 }, NetworkView { network: Some(internal), endpoints: 0 }];
     golden(
-        &network::list(&views, now()),
+        &network::list(&views, now()).text(),
         "
 ID   NAME         VNI     SUBNET                   MTU    INTERNAL   ENCRYPTED   CONTAINERS   CREATED
 7    my-overlay   65536   10.0.0.0/24, fd00::/64   1450   no         no          2            2 days ago
@@ -274,10 +274,10 @@ fn leases() {
     ];
     // A cooling lease without a name shows the first 12 digits of the id.
     let unnamed = view(lease("10.0.0.3", LeaseState::Cooling, &"0123456789abcdef".repeat(4), 1), "host1", "");
-    let listed = lease::list(&[unnamed], now());
+    let listed = lease::list(&[unnamed], now()).text();
     assert!(listed.contains("cooling   0123456789ab   host1"), "{listed}");
     golden(
-        &lease::list(&views, now()),
+        &lease::list(&views, now()).text(),
         "
 NETWORK      ADDRESS    STATE      NAME      NODE    MAC                 SINCE
 my-overlay   10.0.0.1   reserved   gateway   -       -                   20 seconds ago
@@ -399,7 +399,7 @@ fn the_status() {
     let expected = "
 warning: the cluster has problems
 - host2 has MTU 1400, network my-overlay needs 1500
-- the background task report fails: no leader
+- the task report of pontoond fails: no leader
 
 Version:       0.1.0
 Cluster:       00ff
@@ -409,7 +409,7 @@ Term:          4
 Applied:       index 118, written 1 minute ago; 2 more to apply
 State hash:    abcd
 Certificate:   renewed automatically, ends 2026-05-30T12:00:00Z (in 90 days)
-Quorum:        2 of 3 voters; 1 more may fail
+Quorum:        a change needs 2 of 3 voters; 1 more may fail
 Authority:     number 0
 Voters:        depending on the number of nodes; replaced after 5m without an answer
 Pools:         10.0.0.0/8 in /24, fd12::/48
@@ -434,13 +434,13 @@ Reclaimed leases: 0
     let short = "
 warning: the cluster has problems
 - host2 has MTU 1400, network my-overlay needs 1500
-- the background task report fails: no leader
+- the task report of pontoond fails: no leader
 
 Version: 0.1.0
 Cluster: 00ff
 Node:    host1 (id 1)
 Leader:  host1 (id 1), this node
-Quorum:  2 of 3 voters; 1 more may fail
+Quorum:  a change needs 2 of 3 voters; 1 more may fail
 
 Members:
 ID   NAME    ROLE     STATE   ADDRESS
@@ -500,7 +500,7 @@ fn the_status_of_a_node_alone_or_without_leader() {
     golden(&text, "failure: this host is in no cluster: use pontoon init or pontoon join\n\nVersion: 0.1.0\n");
     let alone = StatusResponse { members: vec![member(1)], quorum: 1, tolerates: 0, leader: 0, ..status() };
     let text = status::status(&alone, true, now());
-    assert!(text.contains("\nQuorum:        1 of 1 voter; not reached now\n"), "{text}");
+    assert!(text.contains("\nQuorum:        a change needs 1 of 1 voter; not reached now\n"), "{text}");
     assert!(text.contains("\nLeader:        none known: the cluster rejects changes\n"), "{text}");
 }
 
@@ -508,7 +508,7 @@ fn the_status_of_a_node_alone_or_without_leader() {
 fn a_stale_answer_has_a_banner() {
     let mut freshness =
         Freshness { applied_index: 118, applied_ms: NOW_MS, reason: "no leader".into(), ..Default::default() };
-    let text = "warning: this output shows the replica of this node at index 118, 2026-03-01T12:00:00Z; later writes are missing: ";
+    let text = "warning: this output shows this host's own copy of the cluster's data, at index 118, 2026-03-01T12:00:00Z; later changes are missing: ";
     assert_eq!(banner(&freshness), Some(format!("{text}no leader\n")));
     freshness.reason.clear();
     assert_eq!(banner(&freshness), Some(format!("{text}requested with --stale\n")));

@@ -4,15 +4,16 @@ use jiff::Timestamp;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{Token, TokenRole};
 
-use super::{ago, has_passed, name, table};
+use super::{Listing, ago, has_passed, name};
+use crate::args::lists;
 
 /// Formats all tokens.
-pub(crate) fn list(tokens: &[Token], now: Timestamp) -> String {
+pub(crate) fn list(tokens: &[Token], now: Timestamp) -> Listing {
     let rows = tokens.iter().map(|token| {
         let uses = format!("{}/{}", token.used, token.uses);
         [token.id.clone(), name::<TokenRole>(token.role), uses, state(token, now), ago(token.created_ms, now)]
     });
-    table(&["ID", "ROLE", "USED", "STATE", "CREATED"], rows)
+    Listing::new(lists::TOKENS, rows, tokens.iter().map(|token| token.id.clone()))
 }
 
 /// Returns the state of a token: valid, or the reason why hosts cannot join with the token.
@@ -133,6 +134,6 @@ revoked   observer   1/3    revoked 1 hour ago   1 hour ago
         let words = |text: &str| {
             text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ")).collect::<Vec<_>>()
         };
-        assert_eq!(words(&list(&tokens, now())), words(expected));
+        assert_eq!(words(&list(&tokens, now()).text()), words(expected));
     }
 }

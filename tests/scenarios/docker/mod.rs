@@ -18,6 +18,7 @@ mod mtu;
 mod names;
 mod networks;
 mod pools;
+mod ps;
 pub(crate) mod recipes;
 mod refused;
 mod rejoin;
