@@ -135,7 +135,8 @@ pub(crate) fn drops(answer: &ListDropsResponse, now: Timestamp) -> Listing {
 
     let has_egress = is_on(answer.egress_mode()) || !answer.egress_drops.is_empty();
     let mut tables = Vec::new();
-    if !has_egress || is_on(answer.mode()) || !answer.drops.is_empty() {
+    // An empty table above the refusals of the egress rules would read as "nothing was refused".
+    if !has_egress || !answer.drops.is_empty() || is_on(answer.mode()) && answer.egress_drops.is_empty() {
         tables.push(table(lists::DROPS.columns, within.clone()));
     }
     if has_egress {

@@ -13,7 +13,7 @@ use pontoon_rules::dataplane::object::{Key, Kind, Object, Place, Scope};
 use pontoon_rules::dataplane::observed::{HostFacts, Observed, SandboxState};
 use pontoon_rules::reconcile::diff::Step;
 use pontoon_rules::reconcile::drift::{drift, guards_host, shows_lapse};
-use pontoon_rules::reconcile::inputs::{Difference, EarlierInputs, Inputs, Plan, Sweep};
+use pontoon_rules::reconcile::inputs::{Difference, EarlierInputs, Inputs, OwnFacts, Plan, Sweep};
 use pontoon_rules::reconcile::scope::Mark;
 use pontoon_store::model::id::{EndpointId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -138,7 +138,8 @@ impl<K: Kernel> PassState<K> {
             // Ignore a state that is older than the reconciled state.
             let usable = state.nodes.contains_key(&me) && source.is_known(state) && state.applied_index >= self.index;
             let earlier = changes.map(|changes| EarlierInputs { inputs: &self.inputs, changes });
-            usable.then(|| Inputs::after(earlier, state, me, &self.names, (facts, &service_facts), ending, &paths))
+            let own = OwnFacts { host: facts, containers: &service_facts, ending, paths: &paths };
+            usable.then(|| Inputs::after(earlier, state, me, &self.names, own))
         })?;
         Some(Derived { inputs, position })
     }

@@ -162,6 +162,20 @@ pub struct EarlierInputs<'a> {
     pub changes: &'a [ObjectKey],
 }
 
+/// The facts of a node that the state lacks.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct OwnFacts<'a> {
+    /// Facts about the host.
+    pub host: &'a HostFacts,
+    /// Facts about the host's containers.
+    pub containers: &'a ContainerFacts,
+    /// Endpoints that lose their interfaces.
+    pub ending: &'a BTreeSet<EndpointId>,
+    /// The node's choices for the paths of the tunnels.
+    pub paths: &'a PathChoices,
+}
+
 impl EarlierInputs<'_> {
     /// Returns the changed endpoints. `None`: a change can concern all endpoints.
     fn changed_endpoints(self, basis: &Basis) -> Option<BTreeSet<EndpointId>> {
@@ -206,11 +220,11 @@ impl Inputs {
         state: &State,
         me: NodeId,
         names: &KernelNames,
-        facts: (&HostFacts, &ContainerFacts),
+        (host, containers): (&HostFacts, &ContainerFacts),
         ending: &BTreeSet<EndpointId>,
         paths: &PathChoices,
     ) -> Self {
-        Self::after(None, state, me, names, facts, ending, paths)
+        Self::after(None, state, me, names, OwnFacts { host, containers, ending, paths })
     }
 
     /// Derives the same inputs as [`Self::with_paths`]. With `earlier` inputs, derives only the changed endpoints.
@@ -220,10 +234,9 @@ impl Inputs {
         state: &State,
         me: NodeId,
         names: &KernelNames,
-        (facts, service_facts): (&HostFacts, &ContainerFacts),
-        ending: &BTreeSet<EndpointId>,
-        paths: &PathChoices,
+        own: OwnFacts<'_>,
     ) -> Self {
+        let OwnFacts { host: facts, containers: service_facts, ending, paths } = own;
         let host = Desired { index: state.applied_index, ..Desired::default() };
         let mut inputs = Self { names: names.clone(), host, ending: ending.clone(), ..Self::default() };
         if state.nodes.get(&me).is_some_and(|node| node.voter_only) {

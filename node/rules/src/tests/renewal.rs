@@ -10,11 +10,12 @@ use super::scopes::crowd;
 use super::*;
 use crate::dataplane::observed::Support;
 use crate::dataplane::relay::PathChoices;
-use crate::reconcile::inputs::{Difference, EarlierInputs};
+use crate::reconcile::inputs::{Difference, EarlierInputs, OwnFacts};
 
 fn derived(earlier: Option<EarlierInputs<'_>>, state: &State, facts: &HostFacts) -> Inputs {
-    let facts = (facts, &ContainerFacts::default());
-    Inputs::after(earlier, state, ME, &KernelNames::default(), facts, &BTreeSet::new(), &PathChoices::new())
+    let containers = &ContainerFacts::default();
+    let own = OwnFacts { host: facts, containers, ending: &BTreeSet::new(), paths: &PathChoices::new() };
+    Inputs::after(earlier, state, ME, &KernelNames::default(), own)
 }
 
 /// Returns an endpoint of one of the kinds whose inputs depend on other endpoints, or of a plain kind.

@@ -37,8 +37,8 @@ pub(crate) async fn add(daemon: &Daemon, member: &Member, network: &Network, ans
     if unresolved > 0 && network.egress_mode() == PolicyMode::Enforce {
         let audit = ShellCommand::new("pontoon policy mode").arg(&network.name).words("audit --egress");
         answer.warnings.push(format!(
-            "no egress rule is suggested for {unresolved} of the names, because a refused query shows no port: \
-             pontoon why CONTAINER NAME:PORT prints the rule, and {audit} lets all calls pass and records them"
+            "a refused lookup shows no port, so no egress rule is suggested for {unresolved} of the names: {audit} lets \
+             all calls pass and records them; while the container runs, pontoon why CONTAINER NAME:PORT prints the rule"
         ));
     }
 }
