@@ -114,7 +114,7 @@ fn type_line(cluster: &mut Cluster, admins: &[Admin], host: usize, line: &str) -
         }
         ["poweroff"] => cluster.cut_power(host),
         ["boot"] => cluster.boot(host),
-        ["ip" | "nft" | "nsenter" | "iptables-legacy" | "sysctl" | "tc", ..] => on_host(cluster, host, line),
+        ["ip" | "nft" | "nsenter" | "iptables-legacy" | "sysctl" | "tc" | "kill", ..] => on_host(cluster, host, line),
         ["ufw" | "firewall-cmd", ..] => admins[host].run(line),
         _ => sh(cluster, host, line),
     }

@@ -80,6 +80,10 @@ async fn answer_call(daemon: &Daemon, call: &v1::CallRequest) -> Result<Option<V
         v1::RepeatLookupRequest::NAME => {
             Some(Box::pin(super::why::lookup::repeat(daemon, &member, request_of(call)?)).await?.encode_to_vec())
         }
+        v1::TestTransferRequest::NAME => {
+            let tested = Box::pin(traces::test_transfer(daemon, &member, request_of(call)?)).await;
+            Some(tested.map_err(|reason| DaemonError::new(ErrorKind::Kernel, reason, "ask again"))?.encode_to_vec())
+        }
         _ => None,
     })
 }

@@ -2,7 +2,7 @@
 //! facts.
 //!
 //! - `call`: connections that enter or leave the cluster's networks
-//! - `follow_up`: further questions after a failed step
+//! - `follow_up`: further questions after a step
 //! - `end`, `egress`, `lookup`: the answers of an asked node
 
 mod call;
@@ -61,7 +61,9 @@ impl WhyService for Explanations {
             walks = investigation.walks().await;
         }
 
-        Ok(Response::new(v1::WhyResponse { warnings: investigation.warnings, ..verdict(&question, walks) }))
+        let mut answer = verdict(&question, walks);
+        answer.warnings.extend(investigation.warnings);
+        Ok(Response::new(answer))
     }
 }
 
@@ -140,6 +142,7 @@ impl Investigation {
         };
 
         self.follow_up(walks_by_pair.iter_mut().flatten().collect()).await;
+        Box::pin(self.confirm_all(walks_by_pair.iter_mut().flatten().collect())).await;
         walks_by_pair.into_iter().map(of_families).collect()
     }
 

@@ -113,7 +113,10 @@ impl Probes {
         }
 
         result.round_trip_us = Some(micros(start.elapsed()));
-        result.stalls = port.protocol == Protocol::Tcp && stalls(&socket);
+        if port.protocol == Protocol::Tcp {
+            result.stalls = stalls(&socket);
+            result.is_reset = !result.stalls && !matches!(socket.take_error(), Ok(None));
+        }
         Ok(())
     }
 

@@ -46,10 +46,11 @@ pub(crate) fn ipv6_only() -> Vec<SocketAddr> {
     ids.map(|id| SocketAddr::new(id.source_address, id.source_port)).take(MAX_LISTENERS).collect()
 }
 
-/// Returns the number of connections to a port that wait for their program, in the calling thread's namespace.
-pub(crate) fn unaccepted(port: u16) -> io::Result<u32> {
-    let is_listener = |socket: &OwnSocket| socket.state == SocketState::Listening && socket.own.port() == port;
-    Ok(sockets(Protocol::Tcp)?.into_iter().filter(is_listener).map(|socket| socket.queued).sum())
+/// Returns the number of connections, or the bytes of the datagrams, that wait for the program on a port of the calling
+/// thread's namespace.
+pub(crate) fn unaccepted(port: Port) -> io::Result<u32> {
+    let is_listener = |socket: &OwnSocket| socket.state == SocketState::Listening && socket.own.port() == port.number;
+    Ok(sockets(port.protocol)?.into_iter().filter(is_listener).map(|socket| socket.queued).sum())
 }
 
 /// Returns the sockets of a container. `None`: the container has ended.

@@ -164,6 +164,16 @@ pub(super) fn set_option(
     if set == 0 { Ok(()) } else { Err(io::Error::last_os_error()) }
 }
 
+/// Returns an option of a socket that has a number.
+#[allow(unsafe_code, reason = "no crate in use wraps IPV6_MTU")]
+pub(super) fn option(fd: &impl AsRawFd, level: libc::c_int, option: libc::c_int) -> io::Result<libc::c_int> {
+    let mut value: libc::c_int = 0;
+    let mut length = libc::socklen_t::try_from(size_of_val(&value)).expect("an int has a few bytes");
+    // SAFETY: the descriptor is open. The call writes at most `length` bytes, which is the size of the value.
+    let read = unsafe { libc::getsockopt(fd.as_raw_fd(), level, option, (&raw mut value).cast(), &raw mut length) };
+    if read == 0 { Ok(value) } else { Err(io::Error::last_os_error()) }
+}
+
 /// Returns an echo request that results in an IP packet of this size (RFC 792, RFC 4443).
 fn request(to: IpAddr, identifier: u16, sequence: u16, size: u32) -> Vec<u8> {
     let kind = if to.is_ipv4() { ICMP_ECHO } else { ICMPV6_ECHO_REQUEST };

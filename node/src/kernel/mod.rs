@@ -5,8 +5,10 @@
 //! All functions block. The reconcile loop calls them on a thread that may block.
 
 mod address;
+mod arp_watch;
 mod backstop;
 mod bpf;
+mod bridge_ports;
 pub(crate) mod callers;
 mod client;
 pub(crate) mod connection;
@@ -14,6 +16,7 @@ pub(crate) mod container_files;
 mod container_sockets;
 mod direct;
 mod dns_redirect;
+mod drop_counters;
 mod echo;
 mod error;
 mod examine;
@@ -40,6 +43,7 @@ mod placed;
 mod ports;
 mod privileges;
 mod probe;
+pub(crate) mod processes;
 pub(crate) mod queues;
 pub(crate) mod relay;
 mod resets;
@@ -50,6 +54,7 @@ mod sock_diag;
 mod socket;
 mod swap;
 mod sysctl;
+pub(crate) mod transfer;
 mod uapi;
 pub(crate) mod user;
 pub mod watch;
@@ -80,7 +85,7 @@ pub use netns::{in_overlay, in_sandbox, sandbox};
 pub(crate) use nft::dns_catch::{CatchListener, Detour};
 pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
-    GuardReader, closed_inputs, docker_nat, filters, nft_crash, refuses_header_writes, table_use, trace,
+    GuardReader, NatWatch, closed_inputs, docker_nat, filters, nft_crash, refuses_header_writes, table_use, trace,
     unanswered_flows,
 };
 #[doc(hidden)]

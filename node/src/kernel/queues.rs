@@ -8,6 +8,12 @@ use nix::net::if_::if_nametoindex;
 
 use super::socket::Netlink;
 
+/// Kinds of queues that limit a rate or a length, or imitate a bad line. The usual kinds drop packets of each fast
+/// transfer.
+const LIMITERS: [&str; 7] = ["tbf", "htb", "hfsc", "cake", "netem", "pfifo", "bfifo"];
+/// Kinds of queues that only hold filters, and count their drops.
+const FILTER_HOLDERS: [&str; 2] = ["ingress", "clsact"];
+
 /// Counts of the packets that the queues of an interface have delayed or dropped, at the start of a test.
 #[derive(Debug)]
 pub(crate) struct QueueWatch {
@@ -27,18 +33,23 @@ impl QueueWatch {
 
     /// Returns the kind of that queue.
     pub(super) fn limiting_kind(&self) -> Option<String> {
-        let now = held_back(&self.interface)?;
-        now.into_iter()
-            .find(|(kind, count)| self.before.get(kind).is_some_and(|before| before < count))
-            .map(|(kind, _)| kind)
+        self.risen(&LIMITERS)
+    }
+
+    /// Returns whether a filter of the interface has dropped packets since the start.
+    pub(super) fn has_filtered(&self) -> bool {
+        self.risen(&FILTER_HOLDERS).is_some()
+    }
+
+    /// Returns the first of some kinds whose count has risen.
+    fn risen(&self, kinds: &[&str]) -> Option<String> {
+        let mut now = held_back(&self.interface)?.into_iter().filter(|(kind, _)| kinds.contains(&kind.as_str()));
+        now.find(|(kind, count)| self.before.get(kind).is_some_and(|before| before < count)).map(|(kind, _)| kind)
     }
 }
 
-/// Returns the number of delayed and dropped packets, for each kind of queue that limits a rate or imitates a bad line.
-/// The other kinds drop packets of each fast transfer.
+/// Returns the number of delayed and dropped packets, for each kind of queue.
 fn held_back(interface: &str) -> Option<BTreeMap<String, u64>> {
-    const LIMITERS: [&str; 5] = ["tbf", "htb", "hfsc", "cake", "netem"];
-
     let index = if_nametoindex(interface).ok()?.cast_signed();
     let answers = Netlink::open().ok()?.dump(&GetQueueDiscipline(TcMessage::with_index(index))).ok()?;
 
@@ -46,7 +57,7 @@ fn held_back(interface: &str) -> Option<BTreeMap<String, u64>> {
     for answer in answers {
         let NewQueueDiscipline(queue) = answer else { continue };
         let (kind, count) = describe(&queue);
-        if queue.header.index == index && LIMITERS.contains(&kind) {
+        if queue.header.index == index {
             *counts.entry(kind.to_owned()).or_default() += count;
         }
     }

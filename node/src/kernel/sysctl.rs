@@ -199,6 +199,12 @@ pub(super) fn loosen_reverse_path(ifname: &str) -> Result<(), KernelError> {
     Ok(())
 }
 
+/// Returns whether the calling thread's namespace answers no ping of a family.
+pub(super) fn ignores_pings(is_ipv6: bool) -> bool {
+    let name = if is_ipv6 { "ipv6/icmp/echo_ignore_all" } else { "ipv4/icmp_echo_ignore_all" };
+    matches!(read(&Path::new(ROOT).join(name)), Ok(Some(true)))
+}
+
 /// Returns the mode of `rp_filter` that counts for an interface: the larger of its own and that of `all`.
 pub(super) fn reverse_path_filter(ifname: &str) -> u32 {
     let mode = |name| fs::read_to_string(Path::new(ROOT).join("ipv4/conf").join(name).join("rp_filter")).ok();

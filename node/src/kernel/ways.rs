@@ -1,7 +1,7 @@
 //! The way to an address in the calling thread's namespace, for a diagnosis. The kernel itself chooses the route.
 
 use std::cmp::Reverse;
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use ipnet::IpNet;
 use netlink_packet_route::RouteNetlinkMessage::{GetNeighbour, GetRoute, NewNeighbour, NewRoute};
@@ -23,6 +23,9 @@ use super::{neighbour, sysctl};
 const MAX_ENTRIES: usize = 16_384;
 /// Maximum number of routes in an answer.
 const MAX_ROUTES: usize = 16;
+/// Addresses for documentation (RFC 5737, RFC 3849), which only a default route covers. No packet goes there.
+pub(crate) const FAR_AWAY: [IpAddr; 2] =
+    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 /// Number of the first container's address in the subnet of a bridge.
 const FIRST_CONTAINER: u32 = 2;
 /// The packet with which the host tests its way to a container.
@@ -96,6 +99,17 @@ impl Routing {
         covering.truncate(MAX_ROUTES);
         way.routes = covering.iter().map(|(route, refusal)| self.describe(route, refusal, to)).collect();
         way
+    }
+
+    /// Returns the first destinations that the main table refuses. Many hosts refuse reserved prefixes of IPv6.
+    pub(super) fn refused_prefixes(&self) -> Vec<String> {
+        let refusing =
+            self.routes.iter().filter(|(route, refusal)| !refusal.is_empty() && route.table.is_none() && !route.ours);
+        let prefixes = refusing.filter_map(|(route, _)| route.destination);
+        let of_clients =
+            prefixes.filter(|prefix| prefix.addr().is_ipv4() || prefix.prefix_len() == prefix.max_prefix_len());
+
+        of_clients.take(MAX_ROUTES).map(|prefix| prefix.to_string()).collect()
     }
 
     fn link(&mut self, index: Option<u32>) -> Option<Link> {

@@ -36,6 +36,11 @@ impl NodeMethod for v1::JudgeEgressRequest {
     type Response = v1::JudgeEgressResponse;
 }
 
+impl NodeMethod for v1::TestTransferRequest {
+    const NAME: &str = "TestTransfer";
+    type Response = v1::TestTransferResponse;
+}
+
 impl NodeMethod for v1::RepeatLookupRequest {
     const NAME: &str = "RepeatLookup";
     type Response = v1::RepeatLookupResponse;

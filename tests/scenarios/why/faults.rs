@@ -49,7 +49,7 @@ pub(super) fn of_containers(cluster: &mut Cluster) -> Result<()> {
     a_flushed_nat_table_is_cured_by_a_restart(cluster)?;
 
     sh(cluster, 1, "docker kill --signal STOP db")?;
-    blames(cluster, 2, "web db:81", ("warning listener", "accepts no connection"))?;
+    blames(cluster, 2, "web db:81", ("failure listener", "accepts no connection"))?;
     sh(cluster, 1, "docker kill --signal CONT db")?;
 
     run_on(cluster, 1, "container:db", "sidecar", "")?;

@@ -3,6 +3,7 @@
 //! - `plan`: the hosts that trace, the probes, and the places that the probes must pass
 //! - `script`: the temporary tables that mark the probes
 //! - `log`: the kernel's messages of one namespace, summed up
+//! - `visits`: the rules that the probes have passed
 //! - `loss`: the place at which the probes end
 //! - `cause`: the setting that stops the probes there
 
@@ -11,9 +12,10 @@ mod log;
 mod loss;
 mod plan;
 mod script;
+mod visits;
 
 pub use self::log::{Dropped, Headers, TraceLog, TraceMessage};
-pub(crate) use self::loss::checksum_offload_off;
+pub(crate) use self::loss::{ALL_PORTS, checksum_offload_off, dropping_place};
 pub use self::loss::{Located, Loss, Traces, locate};
 pub use self::plan::TracePlan;
 pub(crate) use self::plan::{Stage, Waypoint};

@@ -202,8 +202,7 @@ fn dead_hop(way: &Way, route: &CoveringRoute) -> Option<Obstacle> {
         Obstacle::new(evidence, "restart the container, which then gets new interfaces", None)
     } else {
         let cure = format!(
-            "{GUESS}: a route of this container is wrong, the other end ignores ARP, or the port has left its bridge; a \
-             restart restores routes and ports"
+            "{GUESS}: a route of this container is wrong, or the other end ignores ARP; a restart restores the routes"
         );
         Obstacle::new(evidence, cure, None)
     })
@@ -260,6 +259,23 @@ pub(super) fn reverse_path(back: &Way, incoming: &str, mode: u32) -> Option<Obst
             inside(back, "sysctl -w").arg(format!("net/ipv4/conf/{incoming}/rp_filter=2")),
         ),
     })
+}
+
+/// Explains a host that cannot answer clients on the internet, whose packets arrive on `incoming`.
+pub(super) fn no_way_out(way: &Way, incoming: &str) -> Option<Obstacle> {
+    let taken = &way.taken;
+    let is_default = |route: &&CoveringRoute| route.prefix.is_empty() && route.refusal.is_empty();
+    let mut defaults = in_main_table(way).filter(is_default);
+
+    if taken.is_empty() {
+        let evidence = if defaults.next().is_some() { "its routing refuses them" } else { "it has no default route" };
+        Some(Obstacle::new(evidence.to_owned(), "restore the default route, unless all clients are nearby", None))
+    } else if taken != incoming && defaults.any(|route| route.interface == incoming) {
+        let cure = format!("route the answers through {incoming}, unless the clients come through {taken}");
+        Some(Obstacle::new(format!("their packets arrive on {incoming}, but its answers take {taken}"), cure, None))
+    } else {
+        dead_hop(way, route_through(way, taken)?)
+    }
 }
 
 /// Explains a `docker_gwbridge` that receives nothing. `way`: the way to its containers.

@@ -14,12 +14,14 @@
 //! - `hosts`: the steps of daemons, containers and kernels
 //! - `packets`: the steps of the path and the listener
 //! - `probes`: the step of the real packets
+//! - `confirmation`: the further test of a connection that has opened
 //! - `call`: connections from outside, to a host's port, and to the outside
 //! - `egress`: the step of the client's egress rules
 //! - `default_routes`: calls to the address on a container's default route
 
 mod absent;
 mod call;
+mod confirmation;
 mod default_routes;
 mod egress;
 mod ends;
@@ -46,6 +48,8 @@ pub use self::call::CallSource as Caller;
 #[doc(hidden)]
 pub use self::call::first_upstream;
 pub use self::call::{Call, CallSource, Callee};
+#[doc(hidden)]
+pub use self::confirmation::Confirmation;
 #[doc(hidden)]
 pub use self::egress::{CalledAddress, RestrictedClient};
 pub use self::ends::{ClusterFacts, find_pairs};
@@ -127,6 +131,8 @@ pub struct ContainerPair {
     rivals: Vec<String>,
     /// Warning about a container that waits for the server.
     waiting: Option<WalkStep>,
+    /// The called name, if it also leads to other containers.
+    shared_name: Option<names::SharedName>,
 }
 
 /// The service between a client and its server.
@@ -242,14 +248,16 @@ pub fn walk(question: &Question, pair: &ContainerPair, answers: &[EndAnswer; 2])
     let works = results.first().is_some_and(probes::is_answered);
 
     let shared = format!("{} has both: {} and {}", pair.network.name, client.address, server.address);
-    let mut steps = vec![names::of_server(question, pair, facts), WalkStep::ok(StepKind::Network, shared)];
+    let name =
+        WalkStep { shared_name: pair.shared_name.clone().map(Box::new), ..names::of_server(question, pair, facts) };
+    let mut steps = vec![name, WalkStep::ok(StepKind::Network, shared)];
     steps.extend(pair.lost_address.clone());
     steps.extend(pair.service.iter().map(|service| service.step.clone()));
     steps.push(hosts::daemons(pair, answers, works));
     steps.push(hosts::containers(pair, facts, works));
     steps.extend(pair.waiting.clone());
 
-    let listener = question.port.map(|port| packets::listener(question, pair, port, facts.server).tolerated(works));
+    let listener = question.port.map(|port| packets::listener(question, pair, port, facts.server, works));
     // If both fail, the listener precedes the policy: a rule for a port without a server would not help.
     steps.extend(listener.clone().filter(|listener| listener.fails() && pair.policy.fails()));
     steps.push(pair.policy.clone());
@@ -292,10 +300,18 @@ pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyRespons
         let first_failure = steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX);
         (first_failure, !has_level(steps, Level::Warning), !has_level(steps, Level::Unspecified))
     });
-    let steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.message).collect();
+    let shared_name = worst.iter().flatten().find_map(|step| step.shared_name.clone());
+    let mut steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.message).collect();
+
+    let mut warnings = Vec::new();
+    match (shared_name, steps.last_mut()) {
+        (Some(name), Some(failure)) if (1..all).contains(&failed) => name.explain(failure),
+        (Some(name), _) => warnings.push(name.to_string()),
+        (None, _) => {}
+    }
 
     let summary = summary(question, &steps, failed, all);
-    v1::WhyResponse { works: failed == 0, summary, steps, warnings: Vec::new() }
+    v1::WhyResponse { works: failed == 0, summary, steps, warnings }
 }
 
 fn has_level(steps: &[WalkStep], level: Level) -> bool {

@@ -70,6 +70,7 @@ pub(in crate::api) async fn facts(
     let pid = process.as_ref().map(|process| process.pid).or_else(without_engine);
     let user = user_of(process.as_ref(), &sandbox);
 
+    let namespace = sandbox.clone();
     let (resolution, unaccepted, default_route, inside, path) = tokio::join!(
         resolution(pid, user, sandbox.clone(), question.name.clone()),
         unaccepted(sandbox.clone(), server_port),
@@ -80,8 +81,14 @@ pub(in crate::api) async fn facts(
         blocking(move || Ok(path_plan.and_then(|plan| plan.test(&names)))),
     );
 
+    let stopped = match unaccepted {
+        Some(_) => blocking(move || Ok(kernel::processes::stopped(&namespace))).await.ok().flatten(),
+        None => None,
+    };
+
     Ok(v1::EndFacts {
         runs: true,
+        stopped_process: stopped.unwrap_or_default(),
         paused: process.as_ref().is_some_and(|process| process.run.status == "paused"),
         unaccepted: unaccepted.unwrap_or_default(),
         run: process.map(|process| process.run),
@@ -156,7 +163,7 @@ async fn default_route(daemon: &Daemon, endpoint: Endpoint, sandbox: Sandbox) ->
 /// Returns the length of a server's queue, if the queue does not shrink. The kernel also answers for a program that
 /// hangs.
 async fn unaccepted(sandbox: Sandbox, port: Option<Port>) -> Option<u32> {
-    let number = port.filter(|port| port.protocol == Protocol::Tcp)?.number;
+    let port = port?;
 
     // The start value makes an empty queue end the checks.
     let mut previous = 1;
@@ -166,7 +173,7 @@ async fn unaccepted(sandbox: Sandbox, port: Option<Port>) -> Option<u32> {
 
         let sandbox = sandbox.clone();
         let measure =
-            move || kernel::in_sandbox(&sandbox, || kernel::unaccepted(number)).map_err(|error| error.to_string());
+            move || kernel::in_sandbox(&sandbox, || kernel::unaccepted(port)).map_err(|error| error.to_string());
         let length = blocking(measure).await.ok()?;
         if length < previous {
             return None;

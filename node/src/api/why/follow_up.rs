@@ -1,11 +1,12 @@
-//! The further questions that make a failed step exact.
+//! The further questions that make a failed step exact, or that confirm a success.
 
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_rules::diagnosis::why::{FollowUp, Missing, WalkStep};
 use pontoon_store::model::object::Node;
 
-use super::Investigation;
+use super::{FACTS_TIMEOUT, Investigation};
+use crate::features::diagnosis::locate::ClusterTrace;
 use crate::features::diagnosis::{locate, traces};
 use crate::requests::inquiry::MAX_CALLS;
 
@@ -35,6 +36,23 @@ impl Investigation {
                 Some(FollowUp::Trace(_)) | None => {}
             }
         }
+    }
+
+    /// Tests the first connections that have opened further.
+    pub(super) async fn confirm_all(&self, walks: Vec<&mut Vec<WalkStep>>) {
+        let last_steps = walks.into_iter().filter_map(|steps| steps.last_mut());
+        let opened = last_steps.filter(|step| step.confirmation().is_some()).take(MAX_FOLLOW_UPS);
+        join_all(Vec::from_iter(opened.map(|step| self.confirm(step)))).await;
+    }
+
+    /// Traces packets of a transfer's size, and adds the result to a step.
+    async fn confirm(&self, step: &mut WalkStep) {
+        let Some(confirmation) = step.confirmation() else { return };
+        let trace = ClusterTrace::start(&self.daemon, &self.member, &confirmation.plan()).await;
+
+        let (node, request) = confirmation.request(trace.tag);
+        let test = self.daemon.slot.call(node, &request, FACTS_TIMEOUT).await;
+        step.confirm(&test.ok().flatten().unwrap_or_default(), &trace.finish(&self.daemon).await);
     }
 
     /// Finds the place where the probes of a step are lost, if the step asks for a trace.

@@ -1,7 +1,7 @@
 //! Reads how a container uses the address on its default route. `pontoon_rules::diagnosis::advertised` interprets the
 //! samples.
 
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
+use std::net::IpAddr;
 
 use pontoon_proto::v1::DefaultRouteUse;
 use pontoon_rules::dataplane::observed::HostFacts;
@@ -9,12 +9,9 @@ use pontoon_rules::diagnosis::advertised::{self, RouteFacts};
 use pontoon_rules::diagnosis::connections::OwnSocket;
 use pontoon_store::model::object::{Endpoint, Sandbox};
 
+use crate::kernel::ways::FAR_AWAY;
 use crate::kernel::{self, connection};
 use crate::member::Member;
-
-/// Addresses for documentation (RFC 5737, RFC 3849), which only a default route covers. No packet goes there.
-const FAR_AWAY: [IpAddr; 2] =
-    [IpAddr::V4(Ipv4Addr::new(192, 0, 2, 1)), IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1))];
 
 /// A running container of this host.
 pub(crate) struct SampledContainer<'a> {

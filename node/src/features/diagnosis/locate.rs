@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::FutureExt;
 use futures::future::join_all;
 use pontoon_proto::v1::{InquireRequest, InquireResponse, ProbeQuestion};
-use pontoon_rules::diagnosis::trace::{Located, TracePlan, locate, tag};
+use pontoon_rules::diagnosis::trace::{Located, TracePlan, Traces, locate, tag};
 use pontoon_store::model::id::NodeId;
 use tokio::time::timeout;
 
@@ -26,34 +26,50 @@ const MAX_TUNNELS: usize = 3;
 /// Gives the traces of this daemon different tags, and most likely others than those of another daemon.
 static NEXT_TRACE: LazyLock<AtomicU16> = LazyLock::new(|| AtomicU16::new(rand::random()));
 
-/// Carries out a plan in three rounds. Every host must trace before the first probe, and until the last probe.
+/// Carries out a plan, and finds the place of the loss.
 pub(crate) async fn run(daemon: &Daemon, member: &Member, plan: &TracePlan) -> Located {
-    let tag = tag(NEXT_TRACE.fetch_add(1, Ordering::Relaxed));
-    let outages = member.paths().outages();
+    let trace = ClusterTrace::start(daemon, member, plan).await;
 
-    let mut starts = BTreeMap::new();
-    for (node, request) in plan.requests(tag) {
-        if !outages.contains_key(&node) {
-            starts.insert(node, InquireRequest { start_trace: Some(request), ..Default::default() });
-        }
-    }
-    let started = ask_each(daemon, starts).await;
-
-    let tag = u32::from(tag);
     let mut probes = BTreeMap::new();
     for (node, probe) in &plan.probes {
-        if started.contains_key(node) {
-            let probe = ProbeQuestion { tag, ..probe.clone() };
+        if trace.nodes.contains(node) {
+            let probe = ProbeQuestion { tag: trace.tag, ..probe.clone() };
             probes.insert(*node, InquireRequest { probe: Some(probe), ..Default::default() });
         }
     }
     ask_each(daemon, probes).await;
 
-    let finishes = started.into_keys().map(|node| (node, InquireRequest { finish_trace: tag, ..Default::default() }));
-    let answers = ask_each(daemon, finishes.collect()).await;
+    locate(plan, &trace.finish(daemon).await)
+}
 
-    let traces = answers.into_iter().map(|(node, answer)| (node, answer.traces)).collect();
-    locate(plan, &traces)
+/// A running trace. Every host must trace before the first probe, and until the last probe.
+pub(crate) struct ClusterTrace {
+    /// Tag for the probes.
+    pub(crate) tag: u32,
+    /// Nodes that trace.
+    nodes: BTreeSet<NodeId>,
+}
+
+impl ClusterTrace {
+    pub(crate) async fn start(daemon: &Daemon, member: &Member, plan: &TracePlan) -> Self {
+        let tag = tag(NEXT_TRACE.fetch_add(1, Ordering::Relaxed));
+        let outages = member.paths().outages();
+
+        let mut starts = BTreeMap::new();
+        for (node, request) in plan.requests(tag) {
+            if !outages.contains_key(&node) {
+                starts.insert(node, InquireRequest { start_trace: Some(request), ..Default::default() });
+            }
+        }
+        Self { tag: tag.into(), nodes: ask_each(daemon, starts).await.into_keys().collect() }
+    }
+
+    pub(crate) async fn finish(self, daemon: &Daemon) -> Traces {
+        let request = InquireRequest { finish_trace: self.tag, ..Default::default() };
+        let answers = ask_each(daemon, self.nodes.into_iter().map(|node| (node, request.clone())).collect()).await;
+
+        answers.into_iter().map(|(node, answer)| (node, answer.traces)).collect()
+    }
 }
 
 /// Asks nodes at the same time. Returns the answers that have come.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
-use pontoon_proto::v1::{NamespaceTrace, ProbeQuestion, ProbeResult, TraceRequest};
+use pontoon_proto::v1::{
+    NamespaceTrace, ProbeQuestion, ProbeResult, TestTransferRequest, TestTransferResponse, TraceRequest,
+};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::why::MAX_PAIRS;
 use pontoon_store::model::id::{EndpointId, NodeId};
@@ -187,6 +189,34 @@ pub(crate) async fn send(daemon: &Daemon, member: &Member, question: ProbeQuesti
         kernel::in_sandbox(&sandbox, || probe_from(&sandbox, &question, user)).map_err(|error| error.to_string())
     };
     blocking(send).await
+}
+
+/// Sends packets of a transfer's size from this host, or from one of its containers.
+pub(crate) async fn test_transfer(
+    daemon: &Daemon,
+    member: &Member,
+    request: TestTransferRequest,
+) -> Result<TestTransferResponse, String> {
+    let (sandbox, process) = match request.endpoint {
+        HOST => (Sandbox::host(), None),
+        id => {
+            let container = running(member, EndpointId(id)).ok_or("the container does not run")?;
+            (container.sandbox, process(daemon, &container.endpoint).await)
+        }
+    };
+    let user = user_of(process.as_ref(), &sandbox);
+
+    let test = move || {
+        let send = || {
+            user.own_new_sockets();
+            kernel::transfer::test(&request)
+        };
+        let sizes = kernel::in_sandbox(&sandbox, send).map_err(|error| error.to_string())?;
+
+        let variables = process.iter().flat_map(|process| kernel::processes::proxy_variables(process.pid, &sandbox));
+        Ok(TestTransferResponse { proxy_variables: variables.collect(), ..sizes })
+    };
+    blocking(test).await
 }
 
 /// Sends probes. Must run in the namespace of the sandbox.

@@ -49,7 +49,7 @@ fn list_chains() -> Result<Value, KernelError> {
 
 /// Returns a table or a chain as text, without counters and elements. nft parses the names again, so an odd name gets
 /// no listing.
-fn listing(kind: &str, name: &str, options: &str) -> String {
+pub(super) fn listing(kind: &str, name: &str, options: &str) -> String {
     if !name.split(' ').all(is_nft_identifier) {
         return String::new();
     }

@@ -10,7 +10,7 @@ use netlink_packet_netfilter::NetfilterProtoFamily;
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::net::if_::if_indextoname;
 use nix::sys::socket::{setsockopt, sockopt};
-use pontoon_proto::v1::{NamespaceTrace, RuleDrop, Sighting, TraceRequest, Way};
+use pontoon_proto::v1::{NamespaceTrace, NotableRule, RuleDrop, RuleEffect, Sighting, TraceRequest, Way};
 use pontoon_proto::{ShellCommand, one_line};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Filters, HostFirewall};
@@ -24,6 +24,9 @@ use super::listing::nested;
 use super::socket::{Answer, Netfilter};
 use super::{failed, program};
 use crate::kernel::KernelError;
+use crate::kernel::arp_watch::ArpWatch;
+use crate::kernel::bridge_ports::PortWatch;
+use crate::kernel::drop_counters::DropCounters;
 use crate::kernel::netns::{self, DIRECTORY};
 use crate::kernel::queues::QueueWatch;
 use crate::kernel::sysctl;
@@ -32,7 +35,7 @@ use crate::kernel::uapi::{
     NFTA_TRACE_POLICY, NFTA_TRACE_RULE_HANDLE, NFTA_TRACE_TABLE, NFTA_TRACE_TRANSPORT_HEADER, NFTA_TRACE_VERDICT,
     NFTA_VERDICT_CODE,
 };
-use crate::kernel::ways::{Routing, Selectors};
+use crate::kernel::ways::{FAR_AWAY, Routing, Selectors};
 
 /// Room for unread messages, in bytes. Under ufw, a packet causes about a hundred.
 const BUFFER_BYTES: usize = 16 << 20;
@@ -98,20 +101,6 @@ fn is_forwarding_off(sighting: &Sighting) -> bool {
     !is_own && !sighting.incoming.is_empty() && matches!(sysctl::forwards(Family::V4, &sighting.incoming), Ok(false))
 }
 
-/// Returns the number of UDP packets with a wrong checksum that the calling thread's namespace has received.
-fn bad_checksums() -> u64 {
-    let read = |file: &str| std::fs::read_to_string(format!("/proc/thread-self/net/{file}")).unwrap_or_default();
-    let [ipv4, ipv6] = ["snmp", "snmp6"].map(read);
-
-    // IPv4 has a line with the names and a line with the numbers. IPv6 has a line for each pair.
-    let mut udp = ipv4.lines().filter(|line| line.starts_with("Udp: ")).map(str::split_whitespace);
-    let pairs = udp.next().into_iter().flatten().zip(udp.next().into_iter().flatten());
-    let pairs = pairs.chain(ipv6.lines().filter_map(|line| line.split_once(char::is_whitespace)));
-
-    let counts = pairs.filter(|(name, _)| ["InCsumErrors", "Udp6InCsumErrors"].contains(name));
-    counts.filter_map(|(_, count)| count.trim().parse::<u64>().ok()).sum()
-}
-
 /// A running trace. Its tables go with this value.
 pub(crate) struct Trace {
     site: Site,
@@ -119,8 +108,12 @@ pub(crate) struct Trace {
     namespace: File,
     table: String,
     messages: Netfilter,
-    /// Result of [`bad_checksums`] at the start.
-    bad_checksums: u64,
+    /// The kernel's counters at the start.
+    counters: DropCounters,
+    /// Ports of a container on its host.
+    ports: Vec<PortWatch>,
+    arp: Option<ArpWatch>,
+    is_ipv6: bool,
     /// Queues by their interface.
     queues: BTreeMap<String, QueueWatch>,
     /// `None`: the probes are pings.
@@ -133,10 +126,16 @@ impl Trace {
         let messages = netns::socket_in(&namespace, subscribe).map_err(failed("subscribe to traces"))?;
         let table = format!("{}{}", prefix(names), request.tag);
         let watch = |name: String| (name.clone(), QueueWatch::begin(&name));
-        let counters = || (bad_checksums(), devices().into_iter().map(watch).collect());
-        let (bad_checksums, queues) = netns::run_in(&namespace, counters).map_err(failed("enter a namespace"))?;
+        let counters = || (DropCounters::read(), devices().into_iter().map(watch).collect());
+        let (counters, queues) = netns::run_in(&namespace, counters).map_err(failed("enter a namespace"))?;
         let protocol = request.port.parse().ok().map(|port: Port| port.protocol);
-        let trace = Self { site, names: names.clone(), namespace, table, messages, bad_checksums, queues, protocol };
+
+        let ports =
+            matches!(site, Site::Container(_)).then(|| PortWatch::begin(&namespace)).flatten().unwrap_or_default();
+        let arp = matches!(site, Site::Host(_)).then(|| ArpWatch::begin(devices())).flatten();
+        let names = names.clone();
+        let is_ipv6 = request.ipv6;
+        let trace = Self { site, names, namespace, table, messages, counters, ports, arp, is_ipv6, queues, protocol };
 
         netns::run_in(&trace.namespace, || trace.mark(request)).map_err(failed("enter a namespace"))??;
         Ok(trace)
@@ -148,20 +147,25 @@ impl Trace {
         let script = TraceScript::new(&self.table, request, vxlan_port);
         let run = |tables: &str| program::run("mark the probes", tables);
 
-        match self.site {
-            Site::Overlay => run(&script.of_bridges()),
-            // A kernel can lack the family netdev, and an interface can go meanwhile.
-            _ => run(&(script.of_ip() + &script.of_devices(&devices()))).or_else(|error| {
-                debug!(%error, "tracing without the interfaces");
-                run(&script.of_ip())
-            }),
-        }
+        let with_devices = || script.of_ip() + &script.of_devices(&devices());
+        let marked = match self.site {
+            Site::Overlay => return run(&script.of_bridges()),
+            Site::Host(_) => run(&(with_devices() + &script.of_bridges())).or_else(|_| run(&with_devices())),
+            Site::Container(_) => run(&with_devices()),
+        };
+
+        // A kernel can lack the families bridge and netdev, and an interface can go meanwhile.
+        marked.or_else(|error| {
+            debug!(%error, "tracing without the interfaces");
+            run(&script.of_ip())
+        })
     }
 
     /// Ends the trace. Fails if the kernel has lost messages, because the counts would then be wrong.
     pub(crate) fn finish(mut self) -> io::Result<NamespaceTrace> {
         let answers = self.messages.unread(Some)?;
         let host_has_legacy = program::has_legacy();
+        let ports = self.ports.iter().map(PortWatch::finish).collect();
 
         netns::run_in(&self.namespace, || {
             let mut log = TraceLog::new(&self.table);
@@ -170,8 +174,12 @@ impl Trace {
             }
 
             let mut drops = log.drops();
-            // A drop without a chain is a guess, and only iptables-legacy drops without a trace.
-            drops.retain(|dropped| dropped.chain.is_some() || program::has_legacy());
+            let has_culprit = drops.iter().any(|dropped| dropped.chain.is_some());
+            let rules = if has_culprit { Vec::new() } else { self.notable_rules(&log) };
+
+            // A drop without a chain is a guess. Only iptables-legacy and a queue drop without a trace.
+            let is_queued = rules.iter().any(|rule| rule.effect() == RuleEffect::Queues);
+            drops.retain(|dropped| dropped.chain.is_some() || program::has_legacy() && !is_queued);
             drops.truncate(MAX_ITEMS);
 
             let mut filters = if drops.is_empty() { Filters::default() } else { program::filters() };
@@ -193,9 +201,56 @@ impl Trace {
             for sighting in &mut sightings {
                 self.add_surroundings(sighting);
             }
-            let bad_checksums = bad_checksums().saturating_sub(self.bad_checksums);
-            NamespaceTrace { endpoint: 0, sightings, drops, translator, bad_checksums, docker_gateway: None }
+            self.with_settings(NamespaceTrace {
+                sightings,
+                drops,
+                translator,
+                rules,
+                ports,
+                ..NamespaceTrace::default()
+            })
         })
+    }
+
+    /// Returns the notable rules of other programs. Runs in the namespace.
+    fn notable_rules(&self, log: &TraceLog) -> Vec<NotableRule> {
+        let is_own = |table: &str| self.names.is_own_table(table) || table.starts_with(&prefix(&self.names));
+        let mut rules = log.notable_rules(|kind, name| match kind {
+            _ if name.split(' ').nth(1).is_some_and(is_own) => String::new(),
+            "table" => program::listing(kind, name, "-ast"),
+            _ => program::listing(kind, name, "-s"),
+        });
+
+        rules.truncate(MAX_ITEMS);
+        rules
+    }
+
+    /// Adds the counters and the settings of the whole namespace. Runs in the namespace.
+    fn with_settings(&self, mut trace: NamespaceTrace) -> NamespaceTrace {
+        let counters = DropCounters::read();
+        trace.bad_checksums = counters.bad_checksums(&self.counters);
+        trace.risen_counters = counters.risen(&self.counters);
+        trace.ignores_pings = sysctl::ignores_pings(self.is_ipv6);
+
+        let filtered = self.queues.iter().filter(|(_, queues)| queues.has_filtered());
+        trace.filtered_interfaces = filtered.map(|(name, _)| name.clone()).collect();
+
+        let far_away = FAR_AWAY[usize::from(self.is_ipv6)];
+        if matches!(self.site, Site::Host(_))
+            && let Some(mut routing) = Routing::read(far_away)
+        {
+            trace.way_out = Some(routing.way(far_away, Selectors { arrival: None, protocol: self.protocol }));
+            trace.refused_prefixes = routing.refused_prefixes();
+        }
+
+        let is_unanswered = trace.drops.is_empty() && trace.sightings.iter().all(|seen| !seen.reply && !seen.wrapped);
+        if let Some(arp) = self.arp.as_ref().filter(|_| is_unanswered)
+            && let Some(sent) = trace.sightings.iter().find(|seen| seen.hook == "postrouting")
+            && let Ok(source) = sent.source.parse()
+        {
+            trace.arp_requests = arp.requests_for(source, &sent.interface);
+        }
+        trace
     }
 
     /// Adds the settings that decide where the packets of a sighting go next. Runs in the namespace.
@@ -232,15 +287,17 @@ impl Trace {
         // The name of a chain has three words: family, table and chain.
         let own = chain.split(' ').nth(1).is_some_and(|table| self.names.is_own_table(table));
 
-        let commands = if own { Vec::new() } else { filters.opening(dropped, &self.names) };
-        let commands: Vec<String> = commands.iter().map(|command| self.in_namespace(command)).collect();
+        let line = |commands: Vec<ShellCommand>| {
+            Vec::from_iter(commands.iter().filter(|_| !own).map(|command| self.in_namespace(command))).join(" && ")
+        };
 
         RuleDrop {
             chain: one_line(&chain).to_string(),
             rule: rule(&chain, dropped.handle),
             reply: dropped.spot.is_reply,
             packets: dropped.packets,
-            opening: commands.join(" && "),
+            opening: line(filters.opening(dropped, &self.names)),
+            wide_opening: line(filters.wide_opening(dropped)),
             own,
             guessed: dropped.chain.is_none(),
             destination: dropped.headers.destination.ip().to_string(),

@@ -1,6 +1,8 @@
 //! Ordinary faults of two hosts with Docker. `web` runs on h1 and `db` on h2, with `-p 8080:80`. 198.51.100.10 is a server
 //! on the internet, and 203.0.113.10 is the name server.
 
+mod hidden;
+
 use super::planted::Fault;
 
 /// Returns all faults.
@@ -18,6 +20,7 @@ pub(super) fn all() -> Vec<Fault> {
         of_nat(),
         of_clients(),
         of_addresses(),
+        hidden::all(),
     ]
     .concat()
 }
@@ -192,7 +195,7 @@ fn of_firewalls() -> Vec<Fault> {
         fault("a drop in DOCKER-USER", "web 198.51.100.10:80", "chain ip filter DOCKER-USER of host h1", "h1# iptables -I DOCKER-USER -d 198.51.100.0/24 -j DROP").undo("h1# iptables -D DOCKER-USER -d 198.51.100.0/24 -j DROP"),
         fault("a forward chain that drops by default", "web 198.51.100.10:80", "(policy drop)", "h1# nft 'table inet planted { chain c { type filter hook forward priority 0; policy drop; }; }'").undo("h1# nft delete table inet planted").doctor("inet planted c"),
         fault("a redirection to a stopped proxy", "web 198.51.100.10:80", "chain inet planted c (", "h1# nft 'table inet planted { chain c { type nat hook prerouting priority -110; tcp dport 80 redirect to 3128; }; }'").by_hand("remove the rule", "h1# nft delete table inet planted"),
-        fault("a firewall against the other host", "web db:80", "chain inet planted c of host h1", "h1# nft 'table inet planted { chain c { type filter hook output priority 0; ip daddr 192.168.140.201 drop; }; }'").by_hand("change that rule", "h1# nft delete table inet planted").asked(0),
+        fault("a firewall against the other host", "web db:80", "chain inet planted c of host h1", "h1# nft 'table inet planted { chain c { type filter hook output priority 0; ip daddr 192.168.140.201 drop; }; }'").undo("h1# nft delete table inet planted").asked(0),
         fault("a firewall behind one interface", "CLI 198.51.100.10:80", "chain inet planted c of host h1", "h1# pontoon network create NET --one-interface --wait
              h1# docker run -d --name CLI --net NET IMAGE
              h1# nft 'table inet planted { chain c { type filter hook forward priority 0; tcp dport 80 drop; }; }'").undo("h1# nft delete table inet planted"),
@@ -372,7 +375,7 @@ fn of_daemons() -> Vec<Fault> {
 
 fn of_nat() -> Vec<Fault> {
     vec![
-        fault("flushed NAT rules", "web 198.51.100.10:80", "no NAT rule translates", "h1# iptables -t nat -F").doctor("no NAT rule translates"),
+        fault("flushed NAT rules", "web 198.51.100.10:80", "no NAT rule translates", "h1# iptables -t nat -F").doctor("no NAT rule translates").status("no NAT rule translates"),
         fault("a NAT rule with an outdated source", "web 198.51.100.10:80", "has set the source 192.168.140.99", "h1# nft 'table inet planted { chain c { type nat hook postrouting priority 90; tcp dport 80 snat ip to 192.168.140.99; }; }'").by_hand("correct the rule", "h1# nft delete table inet planted"),
         fault("a NAT rule with an outdated target", "web 198.51.100.10:80", "has set that destination", "h1# nft 'table inet planted { chain c { type nat hook prerouting priority -110; tcp dport 80 dnat ip to 192.168.140.99; }; }'").by_hand("NAT rule is outdated", "h1# nft delete table inet planted"),
     ]

@@ -29,7 +29,7 @@ const SITE: &str = "
 /// A fault with its right answer.
 ///
 /// A script has a command in each line: `h1# COMMAND` for a host, and `h1/web# COMMAND` for the network namespace of a
-/// container. `until COMMAND` repeats the command. `CLI`, `SRV` and `NET` are new names for each fault.
+/// container, and `router# COMMAND` for the router. `until COMMAND` repeats the command. `CLI`, `SRV` and `NET` are new names for each fault.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Fault {
     pub(super) name: &'static str,
@@ -37,6 +37,10 @@ pub(super) struct Fault {
     pub(super) question: &'static str,
     /// Words in the summary. Empty: the fault must not harm the client.
     pub(super) cause: &'static str,
+    /// True if no probe can show the failure. The answer is then a warning.
+    pub(super) is_doubt: bool,
+    /// Script of the client. Empty: it fetches a small file.
+    pub(super) fetch: &'static str,
     /// Words in the cure, and the script of a user who follows them. Empty: the user types the printed commands.
     pub(super) by_hand: (&'static str, &'static str),
     /// Script that restores the site after the cure.
@@ -63,16 +67,31 @@ struct Trial<'a> {
 impl Trial<'_> {
     fn fill(&self, text: &str) -> String {
         let text = text.replace("SERVER", "IMAGE httpd -f -p 80 -h /etc").replace("IMAGE", IMAGE);
+        let text = text.replace("HOST_NAMESPACE", self.cluster.hosts()[0].netns.name());
         let named = |text: String, word: &str| text.replace(word, &format!("{}{}", word.to_lowercase(), self.number));
         ["CLI", "SRV", "NET"].into_iter().fold(text, named)
+    }
+
+    /// Replaces `VETH` with the first host's end of the interface `eth1` of `CLI`.
+    fn with_client_port(&self, command: &str) -> Result<String> {
+        if !command.contains("VETH") {
+            return Ok(command.to_owned());
+        }
+
+        let index = self.cluster.engine(0).exec(&self.fill("CLI"), "cat /sys/class/net/eth1/iflink")?;
+        let links = self.cluster.hosts()[0].netns.run("ip", &["-o", "link"])?;
+        let link = links.lines().find_map(|line| line.strip_prefix(&format!("{}: ", index.trim()))?.split('@').next());
+        Ok(command.replace("VETH", link.context("no port")?))
     }
 
     fn run(&mut self, script: &str) -> Result<()> {
         for line in self.fill(script).lines().map(str::trim).filter(|line| !line.is_empty()) {
             let (place, command) = line.split_once("# ").with_context(|| format!("no place in {line}"))?;
             let host = usize::from(place.starts_with("h2"));
+            let command = &*self.with_client_port(command)?;
 
             match (place.split_once('/'), command.strip_prefix("until ")) {
+                _ if place == "router" => drop(self.cluster.router().run("sh", &["-ec", command])?),
                 (Some((_, name)), _) => drop(self.cluster.engine(host).netns(name)?.run("sh", &["-ec", command])?),
                 (None, Some(command)) => wait_for(command, LATER, || type_line(self.cluster, &[], host, command))?,
                 (None, None) => type_line(self.cluster, &[], host, command)?,
@@ -86,8 +105,10 @@ impl Trial<'_> {
         let (client, server) = question.split_once(' ').context("no server")?;
         let timeout = time_limit(CLIENT_TIMEOUT);
         if client != "outside" {
-            let wget = format!("timeout {} wget -qO- http://{server}/hostname", timeout.as_secs());
-            return self.cluster.engine(self.fault.client).exec(client, &wget).map(drop);
+            let wget = format!("wget -qO- http://{server}/hostname");
+            let script = if self.fault.fetch.is_empty() { wget } else { self.fill(self.fault.fetch) };
+            let arguments = ["exec", client, "timeout", &timeout.as_secs().to_string(), "sh", "-c", &script];
+            return self.cluster.engine(self.fault.client).docker_args(&arguments).map(drop);
         }
 
         let (host, port) = server.split_once(':').context("no port")?;
@@ -114,14 +135,16 @@ impl Trial<'_> {
         wait_for("the client's failure", LATER, || self.fetch(question).err().context("the client succeeds"))?;
 
         let cause = self.fill(self.fault.cause);
+        let has_cause = |answer: &Value| answer["summary"].as_str().is_some_and(|summary| summary.contains(&cause));
         let answer = wait_for(&format!("the cause {cause:?}"), LATER, || {
             let answer = ask(self.cluster, self.asked, question)?;
-            let has_cause = answer["summary"].as_str().is_some_and(|summary| summary.contains(&cause));
-            ensure!(has_cause || answer["works"] == true, "{answer}");
+            ensure!(has_cause(&answer) || answer["works"] == true, "{answer}");
             Ok(answer)
         })?;
-        ensure!(answer["works"] == false, "the client fails: {answer}");
-        items(&answer["steps"]).last().cloned().context("no step")
+        let step = items(&answer["steps"]).last().context("no step")?;
+        let level = if self.fault.is_doubt { "warning" } else { "failure" };
+        ensure!(step["level"] == level && has_cause(&answer), "the client fails: {answer}");
+        Ok(step.clone())
     }
 
     fn others_agree(&self) -> Result<()> {
@@ -180,7 +203,7 @@ impl Trial<'_> {
         self.run(self.fault.undo)?;
         self.run("h1# docker rm -f CLI SRV || true\nh2# docker rm -f CLI SRV || true")?;
 
-        self.fault.client = 0;
+        self.fault = Fault::default();
         self.is_sound()
     }
 

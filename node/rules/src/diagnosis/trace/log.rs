@@ -1,13 +1,17 @@
 //! Sums up the kernel's trace messages of one namespace.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::port::Protocol;
-use pontoon_proto::v1::Sighting;
+use pontoon_proto::v1::{NotableRule, Sighting};
 
+use super::visits::Visit;
 use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot};
 use crate::dataplane::ip_protocol;
+
+/// Maximum number of tables whose rules a trace reads.
+const MAX_TABLES: usize = 8;
 
 /// Result of one rule, or of a chain's policy, for one packet.
 #[derive(Debug, Clone, Default)]
@@ -115,6 +119,8 @@ pub struct TraceLog {
     drops: Vec<Dropped>,
     /// The previous message of each packet.
     previous: BTreeMap<u64, TraceMessage>,
+    /// Ways through the chains of other tables, by the chain and by whether the packets are answers.
+    visits: BTreeMap<(String, bool), Visit>,
     /// The rule that has changed the destination of a request.
     pub translator: Option<TraceMessage>,
 }
@@ -151,7 +157,37 @@ impl TraceLog {
             && let Some(marker) = Marker::of_chain(&message.chain)
         {
             self.add_mark(marker, message.packet);
+        } else {
+            self.add_visit(&message);
         }
+    }
+
+    fn add_visit(&mut self, message: &TraceMessage) {
+        let Some(spot) = self.packets.get(&message.packet).filter(|spot| !spot.is_wrapped) else { return };
+        let Some(headers) = self.headers.get(&message.packet) else { return };
+
+        let new = || Visit { matched: BTreeSet::new(), last: None, headers: headers.clone() };
+        let visit = self.visits.entry((message.full_chain(), spot.is_reply)).or_insert_with(new);
+        // The end of a chain without a policy has the handle 0.
+        visit.last = message.handle.filter(|handle| *handle > 0);
+        visit.matched.extend(visit.last);
+    }
+
+    /// Returns the notable rules on the way of the probes. `list` gets a kind of object and its full name, and returns
+    /// nft's listing with handles.
+    #[doc(hidden)]
+    pub fn notable_rules(&self, list: impl Fn(&str, &str) -> String) -> Vec<NotableRule> {
+        let mut tables = BTreeMap::new();
+        let mut found = Vec::new();
+
+        for ((chain, is_reply), visit) in &self.visits {
+            let Some((table, _)) = chain.rsplit_once(' ') else { continue };
+            if tables.len() < MAX_TABLES || tables.contains_key(table) {
+                let listing = tables.entry(table).or_insert_with(|| list("table", table));
+                found.extend(visit.notable((chain, *is_reply), listing, |set| list("set", &format!("{table} {set}"))));
+            }
+        }
+        found
     }
 
     fn add_mark(&mut self, Marker { spot, has_passed }: Marker, packet: u64) {

@@ -11,6 +11,9 @@ use crate::containers::labels::keys::GUEST_BRIDGES_LABEL;
 use crate::dataplane::gateway::DOCKER_GATEWAY;
 use crate::diagnosis::way::{self, GUESS, Obstacle, is_bridge};
 
+/// Words in the cure that opens all ports between two hosts.
+pub(crate) const ALL_PORTS: &str = "accept all packets of the other host";
+
 /// Results of a trace, for each node that has answered.
 pub type Traces = BTreeMap<NodeId, Vec<NamespaceTrace>>;
 
@@ -69,6 +72,21 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
     } else {
         Located::Unknown
     }
+}
+
+/// Returns the rule or the queue that has dropped some of the probes, whatever their counts are.
+pub(crate) fn dropping_place(plan: &TracePlan, traces: &Traces) -> Option<Loss> {
+    let in_queue = |waypoint: &Waypoint| {
+        let trace = trace_of(traces, waypoint)?;
+        let mut ports = trace.ports.iter().filter(|port| !port.limiting_queue.is_empty());
+        let at_port = ports.find_map(|port| Some((waypoint.its_host(), cause::at_port(port, &waypoint.name)?)));
+        let own = trace.sightings.iter().find_map(|seen| cause::in_queue(Hook::named(&seen.hook)?, seen));
+
+        let (place, obstacle) = own.map(|obstacle| (waypoint.clone(), obstacle)).or(at_port)?;
+        Some(Loss::at(&place, "a queue holds them back", obstacle))
+    };
+
+    by_rule(plan, traces, &[]).or_else(|| plan.waypoints().find_map(in_queue))
 }
 
 /// Returns whether a rule that is not Docker's has set the destination. Docker's rules lead to the right server.
@@ -135,7 +153,26 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
         return Some(Loss::at(waypoint, &evidence, Obstacle::no_forwarding()));
     }
 
-    let cure = match waypoint.container {
+    // A rule without a port also drops the packets of the tunnel.
+    let opens_all = plan.is_to_daemon && !drop.wide_opening.is_empty() && !rule.contains("port ");
+    let (cure, line) = if opens_all {
+        (
+            format!("change that rule, or {ALL_PORTS} before it; keep the change in the firewall's files"),
+            &drop.wide_opening,
+        )
+    } else {
+        (cure_of_drop(waypoint, drop), &drop.opening)
+    };
+
+    let command = (!line.is_empty()).then(|| CureCommand { node_name: waypoint.node_name.clone(), line: line.clone() });
+    Some(Loss { evidence, cure, command })
+}
+
+/// Returns the remedy for a dropping rule.
+fn cure_of_drop(waypoint: &Waypoint, drop: &RuleDrop) -> String {
+    let RuleDrop { chain, rule, .. } = drop;
+
+    match waypoint.container {
         _ if drop.own && (rule.contains("fib saddr") || chain.ends_with(" side_paths")) => {
             format!(
                 "let {} route the sender's address through the interface on which its packets arrive",
@@ -154,12 +191,7 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
         _ if drop.own => format!("this rule is Pontoon's: pontoon status on {} shows its view", waypoint.node_name),
         Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
         None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
-    };
-
-    let has_opening = !drop.opening.is_empty();
-    let command =
-        has_opening.then(|| CureCommand { node_name: waypoint.node_name.clone(), line: drop.opening.clone() });
-    Some(Loss { evidence, cure, command })
+    }
 }
 
 /// Returns the bridge, if the rule is Docker's protection of one. An accept there would only hide a wrong destination.
@@ -303,7 +335,9 @@ fn by_counts(plan: &TracePlan, traces: &Traces, points: &[Point<'_>]) -> Option<
 
     // An interface, a route or a missing rule stops all probes, and only a queue stops some.
     let in_queue = cause::in_queue(hook, sighting).map(|obstacle| (waypoint.clone(), obstacle));
-    Some(match in_queue.or_else(|| gap.obstacle(traces, points).filter(|_| next.packets == 0)) {
+    let setting = gap.obstacle(traces, points).filter(|_| next.packets == 0);
+    let found = [in_queue, gap.at_port(traces), setting, gap.counted(traces, plan.is_of_pings())];
+    Some(match found.into_iter().flatten().min_by_key(|(_, obstacle)| obstacle.is_guess()) {
         Some((place, obstacle)) => Loss::at(&place, &evidence, obstacle),
         None => Loss { evidence, cure: format!("{GUESS}: {guess}"), command: None },
     })
@@ -369,7 +403,9 @@ impl Gap<'_> {
         let is_own_container = |next: &Waypoint| next.container.is_some() && next.node == host.node;
         let misses_client =
             hook == Hook::Postrouting && self.from.is_reply && self.to.waypoints.iter().any(is_own_container);
-        let needs_gateway = if waypoint.container.is_some() { misses_own_host } else { misses_client };
+        let ends_on_bridge = hook == Hook::Ingress && self.first.waypoint.container.is_some() && !self.from.is_reply;
+        let needs_gateway =
+            if waypoint.container.is_some() { misses_own_host } else { misses_client || ends_on_bridge };
         if needs_gateway
             && let Some(obstacle) = trace_of(traces, &host)?.docker_gateway.as_ref().and_then(way::dead_gateway)
         {
@@ -382,13 +418,65 @@ impl Gap<'_> {
             |seen: &Seen<'_>| seen.hook == Hook::Postrouting && *seen.waypoint == self.first.waypoint.its_host();
         let untranslated = requests.filter_map(|point| point.seen).find(of_own_host).and_then(|seen| {
             let obstacle = cause::without_nat(seen.sighting).filter(|_| self.first.waypoint.container.is_some())?;
-            Some((seen.waypoint.clone(), obstacle))
+            let exemption = trace_of(traces, seen.waypoint).and_then(cause::skipped_nat);
+            Some((seen.waypoint.clone(), exemption.unwrap_or(obstacle)))
         });
 
         let here = cause::behind(hook, sighting, self.is_at_turn(), waypoint.container.is_none());
         let has_left_cluster = hook == Hook::Postrouting && self.is_at_turn();
         let foreign = || cause::with_foreign_source(sighting, &self.first.sighting.source).filter(|_| has_left_cluster);
         untranslated.or_else(|| Some((waypoint.clone(), here.or_else(foreign)?)))
+    }
+
+    /// Returns the fault of the veth pair between a container and its host, if the gap lies there.
+    fn at_port(&self, traces: &Traces) -> Option<(Waypoint, Obstacle)> {
+        let Seen { waypoint, hook, sighting, .. } = self.seen;
+        let host = waypoint.its_host();
+
+        // A frame on a bridge has left the container, but has not reached the host's IP stack.
+        let is_on_bridge = hook == Hook::Ingress && waypoint.container.is_none();
+        let sender = if is_on_bridge { self.first } else { self.seen };
+        if !is_on_bridge && hook != Hook::Postrouting {
+            return None;
+        }
+
+        let in_container = sender.waypoint.container.is_some();
+        let containers = if in_container { std::slice::from_ref(sender.waypoint) } else { &self.to.waypoints[..] };
+        containers.iter().filter(|container| container.node == host.node).find_map(|container| {
+            let sent = trace_of(traces, sender.waypoint)?
+                .sightings
+                .iter()
+                .rfind(|own| own.hook == Hook::Postrouting.name() && own.reply == sighting.reply && !own.wrapped)?;
+            let mut ports = trace_of(traces, container)?.ports.iter();
+            let port =
+                ports.find(|port| sent.interface == *if in_container { &port.interface } else { &port.bridge })?;
+
+            let other_end = if in_container { &port.bridge_mac } else { &port.mac };
+            let past = || Some((sender.waypoint.clone(), cause::past_port(sent, other_end)?));
+            cause::at_port(port, &container.name).map(|obstacle| (host.clone(), obstacle)).or_else(past)
+        })
+    }
+
+    /// Returns the cause that the kernel has counted or logged at the gap, with its place.
+    fn counted(&self, traces: &Traces, is_ping: bool) -> Option<(Waypoint, Obstacle)> {
+        let Seen { waypoint, hook, has_passed, sighting, .. } = self.seen;
+        let trace = trace_of(traces, waypoint)?;
+
+        let here = match hook {
+            _ if !has_passed => cause::within_hook(trace),
+            Hook::Postrouting if trace.filtered_interfaces.contains(&sighting.interface) => {
+                Some(cause::filter_of(&sighting.interface))
+            }
+            Hook::Postrouting if self.is_at_turn() => cause::refused_arp(trace),
+            _ => cause::by_kernel(trace, hook, self.is_at_turn(), is_ping),
+        };
+
+        // The filters of tc precede the first hook of the next place.
+        let is_on_link = matches!(hook, Hook::Postrouting | Hook::Ingress) || hook == Hook::Input && sighting.wrapped;
+        let at_next = self.to.waypoints.iter().filter(|_| is_on_link).find_map(|next| {
+            Some((next.clone(), cause::filter_of(trace_of(traces, next)?.filtered_interfaces.first()?)))
+        });
+        here.map(|obstacle| (waypoint.clone(), obstacle)).or(at_next)
     }
 
     fn explain(&self) -> Explanation {
@@ -440,19 +528,18 @@ impl Gap<'_> {
             }
             _ if !translator.is_empty() => format!("that NAT rule is outdated, its target is silent, or {route}"),
             Some(_) => {
-                "check the container's neighbours and queues, with ip neigh and tc qdisc; or its port has left its \
-                        bridge, which a restart of the container repairs"
-                    .to_owned()
+                "check the container's neighbours with ip neigh, and look for a filter of ARP on its host".to_owned()
             }
             None if stays_on_host => format!("{route}, or a filter of tc drops them"),
             None if is_bridge(interface) => hidden_by(interface),
             None if is_last && lacks_nat => {
                 "the host has lost its rule for NAT, which a restart of Docker restores".to_owned()
             }
-            None if is_last => format!(
-                "the server is down, or a firewall outside this host drops the packets; or the answers to {source} take \
-                 another way back, which a strict rp_filter closes"
-            ),
+            None if is_last => {
+                format!(
+                    "the server is down, a firewall outside this host drops the packets, or no route leads back to {source}"
+                )
+            }
             None => {
                 "look for a firewall or a lossy link between both, such as the provider's, and for tc or XDP".to_owned()
             }

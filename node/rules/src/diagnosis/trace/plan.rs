@@ -36,6 +36,10 @@ impl Waypoint {
         Self { container: Some(endpoint.id), name: format!("container {} on {node}", endpoint.name), ..host }
     }
 
+    pub(crate) fn is_host(&self) -> bool {
+        self.container.is_none()
+    }
+
     pub(crate) fn its_host(&self) -> Self {
         Self::host(self.node, &self.node_name)
     }
@@ -84,6 +88,8 @@ pub struct TracePlan {
     pub(super) legs: Vec<Vec<Stage>>,
     /// True if the probes get a refusal, which passes each place as an answer does.
     pub(super) is_refused: bool,
+    /// True if the probes call another daemon, at the address of its tunnels.
+    pub(super) is_to_daemon: bool,
 }
 
 impl TracePlan {
@@ -102,7 +108,7 @@ impl TracePlan {
             ..TraceRequest::default()
         };
         let probe = ProbeQuestion { endpoint: client.endpoint(), ..probe };
-        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg], is_refused: false }
+        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg], is_refused: false, is_to_daemon: false }
     }
 
     /// Also follows the answers to datagrams, for a server whose answers are missing.
@@ -115,6 +121,10 @@ impl TracePlan {
 
     pub(crate) fn refused(self, is_refused: bool) -> Self {
         Self { is_refused, ..self }
+    }
+
+    pub(crate) fn calling_daemon(self, is_to_daemon: bool) -> Self {
+        Self { is_to_daemon, ..self }
     }
 
     /// Follows the probes between two hosts, in both directions. `None`: NAT changes the addresses.
@@ -139,7 +149,7 @@ impl TracePlan {
         }
 
         let back = back(&there);
-        Some(Self { probes, request, legs: vec![there, back], is_refused: false })
+        Some(Self { probes, request, legs: vec![there, back], is_refused: false, is_to_daemon: false })
     }
 
     /// Returns the request for each node.
@@ -156,12 +166,16 @@ impl TracePlan {
         requests
     }
 
-    pub(super) fn waypoints(&self) -> impl Iterator<Item = &Waypoint> {
+    pub(crate) fn waypoints(&self) -> impl Iterator<Item = &Waypoint> {
         self.legs.iter().flatten().flat_map(|stage| &stage.waypoints)
     }
 
     pub(crate) fn ends_in_container(&self) -> bool {
         self.waypoints().last().is_some_and(|waypoint| waypoint.container.is_some())
+    }
+
+    pub(super) fn is_of_pings(&self) -> bool {
+        self.request.port.is_empty()
     }
 
     pub(super) fn is_of_tunnel(&self) -> bool {

@@ -18,7 +18,10 @@ use self::forwarded::Forwarded;
 pub use self::lookups::first_upstream;
 use self::published::Published;
 use super::probes::{self, Probing};
-use super::{ClusterFacts, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names, until_failure};
+use super::{
+    ClusterFacts, Confirmation, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names,
+    until_failure,
+};
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Waypoint};
 use crate::features::dns::gets_names;
@@ -66,6 +69,8 @@ pub struct Call {
     doubt: Option<WalkStep>,
     /// Step for a client container that has no route to the address.
     without_route: Option<WalkStep>,
+    /// Further test after a success.
+    confirmation: Option<Confirmation>,
 }
 
 impl End {
@@ -241,7 +246,18 @@ impl ClusterFacts<'_> {
         let unserved = host_port.filter(|_| published.is_none() && forwarded.is_none());
         let other_protocol = unserved.and_then(|(node, port)| self.for_other_protocol(question, node, address, port));
         let is_to_host = owner.is_some();
-        Ok(Call { known, probing, published, forwarded, other_protocol, is_to_host, doubt, without_route })
+        let confirmation = self.confirmation(question, caller, &probing);
+        Ok(Call {
+            known,
+            probing,
+            published,
+            forwarded,
+            other_protocol,
+            is_to_host,
+            doubt,
+            without_route,
+            confirmation,
+        })
     }
 
     /// Returns whether a client has only internal networks of the cluster.
@@ -380,6 +396,6 @@ impl Call {
                 failure(StepKind::Probe, evidence, "a guess: one of the backends refuses, or a rule limits the rate");
             return step.tolerated(true).followed_by(self.probing.trace(result));
         }
-        self.probing.step(result, guess)
+        self.probing.step(result, guess).confirmed_by(self.confirmation.clone())
     }
 }

@@ -12,9 +12,11 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::labels::{clause_about, rule_cure};
+use super::names::SharedName;
 use super::question::Called;
 use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep};
 use crate::containers::candidates::{Backend, Candidates};
+use crate::containers::compose::{lasting_name, without_number};
 use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::allow;
 use crate::containers::labels::keys::ALLOW_LABEL;
@@ -75,12 +77,14 @@ pub fn find_pairs(known: &ClusterFacts<'_>, question: &Question) -> Result<(Vec<
         expected.extend(&pair.client.addresses);
     }
 
+    let shared_name = known.shared_name(question, &pairs);
     let is_asked = |family: &Family| question.to.address.is_none_or(|to| Family::of(to) == *family);
     let mut tested = Vec::new();
     for pair in pairs.iter().take(MAX_PAIRS) {
         let families = [Family::V4, Family::V6].into_iter().filter(is_asked);
-        let by_family: Vec<ContainerPair> =
-            families.filter_map(|family| known.pair(question, *pair, family, &expected)).collect();
+        let by_family = families.filter_map(|family| known.pair(question, *pair, family, &expected));
+        let by_family =
+            Vec::from_iter(by_family.map(|pair| ContainerPair { shared_name: shared_name.clone(), ..pair }));
         if !by_family.is_empty() {
             tested.push(by_family);
         }
@@ -124,6 +128,17 @@ impl<'a> ClusterFacts<'a> {
 
         pairs.sort_by_key(|(round, _)| *round);
         Ok(pairs.into_iter().map(|(_, pair)| pair).collect())
+    }
+
+    /// Returns the called name, if it leads the first client to containers that are no replicas of one another.
+    fn shared_name(&self, question: &Question, pairs: &[EndpointPair<'_>]) -> Option<SharedName> {
+        let first = pairs.first().filter(|pair| pair.service.is_none())?;
+        let servers =
+            Vec::from_iter(pairs.iter().filter(|pair| pair.client.id == first.client.id).map(|pair| pair.server));
+        let stems = BTreeSet::from_iter(servers.iter().map(|server| without_number(lasting_name(&server.name))));
+
+        let named = servers.iter().take(MAX_PAIRS).map(|server| format!("{} on {}", server.name, self.node(server)));
+        (stems.len() > 1).then(|| SharedName { name: question.to.name.clone(), containers: named.collect() })
     }
 
     /// Looks for a name or an address in one directory.
@@ -289,6 +304,7 @@ impl<'a> ClusterFacts<'a> {
             expected: expected.to_vec(),
             policy,
             tunnel: None,
+            shared_name: None,
             rivals: self.rivals(called),
         };
         Some(ContainerPair { tunnel: TracePlan::of_tunnel(self.state, nodes, pair.is_encrypted()), ..pair })

@@ -4,7 +4,7 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{ProbeResult, Resolution, StepKind};
+use pontoon_proto::v1::{ProbeResult, Resolution, StepKind, WhyStep};
 
 use super::probes::{self, Probing};
 use super::{ContainerPair, End, PairFacts, Question, WalkStep};
@@ -22,6 +22,36 @@ pub(super) const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove
 
 /// Cure for a silent name server in a container of podman or CNI.
 const SILENT_CURE: &str = "repair that name server, or create the container again with another one";
+
+/// A name of several containers that are no replicas of one another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct SharedName {
+    pub(super) name: String,
+    /// The containers, each with its node.
+    pub(super) containers: Vec<String>,
+}
+
+impl SharedName {
+    /// Adds the name to the failure of one of its containers.
+    pub(super) fn explain(&self, failure: &mut WhyStep) {
+        failure.evidence += &format!("; {self}");
+        failure.cure =
+            format!("if that container is not meant, take the alias {} from it; otherwise {}", self.name, failure.cure);
+        // Another question would hide the container, which the real client still gets.
+        failure.commands.retain(|command| !command.line.starts_with("pontoon why "));
+    }
+}
+
+impl std::fmt::Display for SharedName {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "several containers share the name {}, and a client gets any of them: {}",
+            self.name,
+            self.containers.join(", ")
+        )
+    }
+}
 
 /// Compares the answer of the client's resolver with the state. A later step explains a name that is missing for a
 /// reason.

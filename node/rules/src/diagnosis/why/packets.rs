@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::net::{IpAddr, SocketAddr};
 
-use pontoon_model::port::Port;
+use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
 
 use super::probes::{is_answered, is_lossy};
-use super::{ContainerPair, FollowUp, PairFacts, Question, WalkStep};
+use super::{ContainerPair, End, FollowUp, PairFacts, Question, WalkStep};
 use crate::diagnosis::doctor::{UNTRACKED, encrypt};
 
 /// Maximum number of other ports in a message.
@@ -128,8 +128,44 @@ pub(super) fn nearest_port(pair: &ContainerPair, port: Port, facts: &EndFacts) -
     reachable.map(|socket| socket.port()).min_by_key(|other| other.abs_diff(port.number))
 }
 
-/// Checks whether the server listens on the port, at the called address. `facts`: the server's facts.
-pub(super) fn listener(question: &Question, pair: &ContainerPair, port: Port, facts: Option<&EndFacts>) -> WalkStep {
+/// Returns the failure for a program that takes nothing from its socket. Its kernel still answers the probes.
+pub(super) fn hung_server(server: &End, port: Port, facts: &EndFacts) -> Option<WalkStep> {
+    let socket = listening_sockets(facts).find(|socket| socket.port() == port.number && facts.unaccepted > 0)?;
+    let evidence = match port.protocol {
+        Protocol::Tcp => {
+            format!("the program in {server} accepts no connection on {socket} (waiting: {})", facts.unaccepted)
+        }
+        Protocol::Udp => format!("the program in {server} reads no datagram on {socket}"),
+    };
+
+    Some(match facts.stopped_process {
+        0 => WalkStep::failure(
+            StepKind::Listener,
+            evidence,
+            "the server hangs or is overloaded: read its log, and restart it",
+        ),
+        pid => {
+            let evidence = format!("{evidence}, and a signal has stopped its process {pid}");
+            WalkStep::failure(StepKind::Listener, evidence, "let the process continue")
+                .run(&server.node, ShellCommand::new("kill -CONT").value(pid))
+        }
+    })
+}
+
+/// Checks whether the server listens on the port, and takes its connections. `works`: a probe has got an answer.
+pub(super) fn listener(
+    question: &Question,
+    pair: &ContainerPair,
+    port: Port,
+    facts: Option<&EndFacts>,
+    works: bool,
+) -> WalkStep {
+    let hung = facts.and_then(|facts| hung_server(pair.server(), port, facts));
+    hung.unwrap_or_else(|| bound_socket(question, pair, port, facts).tolerated(works))
+}
+
+/// Checks whether the server has a socket on the port, at the called address. `facts`: the server's facts.
+fn bound_socket(question: &Question, pair: &ContainerPair, port: Port, facts: Option<&EndFacts>) -> WalkStep {
     let kind = StepKind::Listener;
     let server = pair.server();
     let Some(facts) = facts else { return WalkStep::untested(kind, format!("could not ask {}", server.node)) };
@@ -137,12 +173,6 @@ pub(super) fn listener(question: &Question, pair: &ContainerPair, port: Port, fa
         listening_sockets(facts).partition(|socket| accepts(pair, facts, socket));
 
     if let Some(socket) = reachable.iter().find(|socket| socket.port() == port.number) {
-        if facts.unaccepted > 0 {
-            let evidence =
-                format!("the program in {server} accepts no connection on {socket} (waiting: {})", facts.unaccepted);
-            let cure = "the server hangs or is overloaded: read its log, and restart it";
-            return WalkStep::failure(kind, evidence, cure).tolerated(true);
-        }
         return WalkStep::ok(kind, format!("{} listens on {socket}", server.endpoint.name));
     }
 

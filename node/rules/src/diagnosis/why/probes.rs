@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
 
-use super::{ContainerPair, FollowUp, Question, WalkStep};
+use super::{Confirmation, ContainerPair, FollowUp, Question, WalkStep};
 use crate::diagnosis::trace::{Stage, TracePlan, Waypoint};
 use crate::diagnosis::way;
 
@@ -41,7 +41,7 @@ pub(super) fn is_lossy(result: &ProbeResult) -> bool {
 }
 
 /// Probes, and the places that they must pass.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, PartialEq)]
 pub(super) struct Probing {
     /// Sender of the probes.
     pub(super) client: Waypoint,
@@ -84,9 +84,15 @@ impl Probing {
                 let evidence = format!("{probe} of root works, but none of user {} was tried: {reason}", result.user);
                 return WalkStep::untested(StepKind::Probe, evidence);
             }
+            Some(_) if result.refused > 0 => {
+                let evidence = format!("{} of {sent} probes to {} are refused", result.refused, self.server);
+                WalkStep::failure(StepKind::Probe, evidence, "a guess: a rule limits the rate").tolerated(true)
+            }
             Some(micros) => {
                 let loss = if sent > 0 { format!(", and 0 of {sent} probes are lost") } else { String::new() };
-                return WalkStep::ok(StepKind::Probe, format!("{probe} takes {:.2} ms{loss}", micros as f64 / 1000.0));
+                let evidence = format!("{probe} takes {:.2} ms{loss}", micros as f64 / 1000.0);
+                return WalkStep::ok(StepKind::Probe, evidence)
+                    .followed_by(result.is_reset.then(|| self.trace(result)));
             }
             None if is_answered(result) => {
                 failure(format!("the first probe to {} has failed", self.server)).tolerated(true)
@@ -125,9 +131,9 @@ impl Probing {
         FollowUp::Trace(self.plan(&ProbeResult::default()).with_answers())
     }
 
-    fn plan(&self, result: &ProbeResult) -> TracePlan {
-        // A stall shows only in a whole connection. The other faults show in single packets.
-        let connects = result.stalls && !is_lossy(result);
+    pub(super) fn plan(&self, result: &ProbeResult) -> TracePlan {
+        // A stall or a reset shows only in a whole connection. The other faults show in single packets.
+        let connects = (result.stalls || result.is_reset) && !is_lossy(result) && result.refused == 0;
         let samples = if connects {
             0
         } else if is_answered(result) {
@@ -147,7 +153,8 @@ pub(super) fn of_pair(question: &Question, pair: &ContainerPair, results: &[Prob
     let Some(server_result) = results.first() else { return WalkStep::untested(StepKind::Probe, "not sent") };
     let direct = pair.probing(question);
     let guess = "look for an overloaded server or line, or for a firewall inside a container";
-    let server_step = direct.step(server_result, guess);
+    let confirmation = Confirmation::of_pair(question, pair, &direct);
+    let server_step = direct.step(server_result, guess).confirmed_by(confirmation);
 
     let (Some(service), Some(service_result)) = (&pair.service, results.get(1)) else { return server_step };
     let probe = ProbeQuestion { address: service.address.to_string(), ..direct.probe };

@@ -5,13 +5,17 @@ use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
 
 use super::probes::{self, Probing};
-use super::{ClusterFacts, WalkStep};
-use crate::diagnosis::trace::Waypoint;
+use super::{ClusterFacts, FollowUp, WalkStep};
+use crate::diagnosis::trace::{ALL_PORTS, Waypoint};
 use crate::diagnosis::way::GUESS;
 
 /// A connection from this host to the daemon of a silent node.
 #[derive(Debug)]
-pub struct DaemonCall(Probing);
+pub struct DaemonCall {
+    probing: Probing,
+    /// True if the node's tunnels have the called address.
+    has_one_address: bool,
+}
 
 impl ClusterFacts<'_> {
     /// Returns the call of the node `me` that can explain a step about a silent host.
@@ -21,24 +25,31 @@ impl ClusterFacts<'_> {
         let me = self.state.nodes.get(&me)?;
         let port = Port { number: node.advertise.port(), protocol: Protocol::Tcp };
 
-        Some(DaemonCall(Probing {
+        let probing = Probing {
             client: Waypoint::host(me.id, &me.name),
             probe: probes::to(node.advertise.ip(), Some(port), false),
             stages: Vec::new(),
             server: format!("{} ({})", node.name, node.advertise),
-        }))
+        };
+        Some(DaemonCall { probing, has_one_address: node.data_addr == node.advertise.ip() })
     }
 }
 
 impl DaemonCall {
     /// Returns the probe, for this host.
     pub fn probe(&self) -> ProbeQuestion {
-        self.0.probe.clone()
+        self.probing.probe.clone()
     }
 
     /// Returns the step of the probe, which may ask for a trace. `None`: the host has answered meanwhile.
     pub fn step(&self, result: &ProbeResult) -> Option<WalkStep> {
-        (!probes::is_answered(result)).then(|| self.0.step(result, "a firewall refuses the packets"))
+        if probes::is_answered(result) {
+            return None;
+        }
+
+        let step = self.probing.step(result, "a firewall refuses the packets");
+        let Some(FollowUp::Trace(plan)) = step.follow_up().cloned() else { return Some(step) };
+        Some(step.followed_by(FollowUp::Trace(plan.calling_daemon(self.has_one_address))))
     }
 }
 
@@ -49,9 +60,17 @@ impl WalkStep {
         let found = call.message;
 
         self.message.evidence += &format!("; {}", found.evidence);
-        self.message.cure =
-            if found.cure.starts_with(GUESS) { format!("{}; {}", self.message.cure, found.cure) } else { found.cure };
-        if !found.commands.is_empty() {
+        self.message.cure = if found.cure.starts_with(GUESS) {
+            format!(
+                "{}; {}; if that host runs, ask there, which traces its own firewall",
+                self.message.cure, found.cure
+            )
+        } else {
+            found.cure
+        };
+
+        let opens_port = found.commands.iter().any(|command| command.line.contains("port"));
+        if opens_port && !self.message.cure.contains(ALL_PORTS) {
             self.message.cure += "; then ask again, because the tunnel has a port of its own";
         }
         self.message.commands = found.commands;

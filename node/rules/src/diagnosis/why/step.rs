@@ -4,7 +4,10 @@ use std::net::IpAddr;
 
 use pontoon_proto::v1::{self, Level, StepKind};
 
+use super::Confirmation;
+use super::names::SharedName;
 use crate::diagnosis::trace::{Located, TracePlan};
+use crate::diagnosis::way::GUESS;
 
 /// A step with its result.
 #[derive(Debug, Clone, PartialEq)]
@@ -14,6 +17,10 @@ pub struct WalkStep {
     pub(super) follow_up: Option<Box<FollowUp>>,
     /// Name of a node whose daemon gets no connection.
     pub(super) silent_node: Option<Box<str>>,
+    /// Further test of a connection that has opened.
+    pub(super) confirmation: Option<Box<Confirmation>>,
+    /// The called name, if it also leads to other containers than the server.
+    pub(super) shared_name: Option<Box<SharedName>>,
 }
 
 /// A question that costs too much for a connection that works.
@@ -38,7 +45,7 @@ pub struct Missing {
 
 impl From<v1::WhyStep> for WalkStep {
     fn from(message: v1::WhyStep) -> Self {
-        Self { message, follow_up: None, silent_node: None }
+        Self { message, follow_up: None, silent_node: None, confirmation: None, shared_name: None }
     }
 }
 
@@ -93,8 +100,15 @@ impl WalkStep {
         let is_silent_datagram = self.message.level() == Level::Unspecified;
         let sees_server = matches!(self.follow_up(), Some(FollowUp::Trace(plan)) if plan.ends_in_container());
 
+        // Of the steps with a trace, only a connection that ends with a reset is ok. Some servers end each one so.
+        let is_reset = self.message.level() == Level::Ok;
+
         match located {
+            Located::Lost(losses) if is_reset && losses.iter().all(|loss| loss.cure.starts_with(GUESS)) => {}
             Located::Lost(losses) => {
+                if is_reset {
+                    *self = Self::failure(StepKind::Probe, "a connection opens, but its next packet gets a reset", "");
+                }
                 if is_silent_datagram {
                     *self = Self::failure(StepKind::Probe, "an empty datagram does not arrive", "");
                 }

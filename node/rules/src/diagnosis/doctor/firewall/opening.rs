@@ -13,6 +13,39 @@ impl Filters {
     /// Returns the commands that accept packets like the dropped probes. Empty: no tool can name the chain.
     pub fn opening(&self, dropped: &Dropped, names: &KernelNames) -> Vec<ShellCommand> {
         let rules = rules(dropped, names);
+        let by_tool = dropped.chain.as_deref().and_then(parts);
+
+        match by_tool.and_then(|[_, table, name]| self.with_own_tool(dropped, table, name, &rules[0])) {
+            Some(command) => vec![command],
+            None => self.insertions(dropped, &rules),
+        }
+    }
+
+    /// Returns the commands that accept all packets between this host and the other end of the dropped probes.
+    #[doc(hidden)]
+    pub fn wide_opening(&self, dropped: &Dropped) -> Vec<ShellCommand> {
+        let Headers { source, destination, .. } = dropped.headers;
+        let is_inbound = dropped.spot.hook.is_inbound();
+        let table = dropped.chain.as_deref().and_then(parts).map(|[_, table, _]| table);
+
+        match self.tool {
+            // firewalld lets no other program change its table.
+            _ if table == Some("firewalld") => Vec::new(),
+            HostFirewall::Ufw if table == Some("filter") && is_inbound => {
+                let [prepend, allow] = ["ufw prepend allow from", "ufw allow from"].map(ShellCommand::new);
+                vec![prepend.value(source.ip()), allow.value(source.ip())]
+            }
+            HostFirewall::Ufw if table == Some("filter") => {
+                let [prepend, allow] = ["ufw prepend allow out to", "ufw allow out to"].map(ShellCommand::new);
+                vec![prepend.value(destination.ip()), allow.value(destination.ip())]
+            }
+            _ if is_inbound => self.insertions(dropped, &[vec![Term::From(source.ip())]]),
+            _ => self.insertions(dropped, &[vec![Term::To(destination.ip())]]),
+        }
+    }
+
+    /// Returns the commands of iptables or nft that put rules at the start of the dropping chain.
+    fn insertions(&self, dropped: &Dropped, rules: &[Vec<Term>]) -> Vec<ShellCommand> {
         let hook = dropped.spot.hook.name().to_ascii_uppercase();
         let in_iptables =
             |insert: ShellCommand| rules.iter().map(|terms| with_iptables(insert.clone(), terms)).collect();
@@ -20,9 +53,6 @@ impl Filters {
         // nftables has not dropped the packets, so iptables-legacy is the suspect.
         let Some(chain) = &dropped.chain else { return in_iptables(legacy(dropped).option("-I", hook)) };
         let Some([family, table, name]) = parts(chain) else { return Vec::new() };
-        if let Some(command) = self.with_own_tool(dropped, table, name, &rules[0]) {
-            return vec![command];
-        }
 
         // A table of iptables has a base chain with the hook's name in capitals.
         let has_base_chain = self.chains.contains(&format!("{family} {table} {hook}"));
@@ -168,7 +198,7 @@ fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand>
             Term::ToPort(port) => words.extend(
                 ["to", "any", "port", &port.number.to_string(), "proto", &port.protocol.to_string()].map(str::to_owned),
             ),
-            Term::From(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
+            Term::From(_) | Term::To(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
         }
     }
 

@@ -16,6 +16,8 @@ pub(super) enum Term {
     Out(String),
     /// Source address.
     From(IpAddr),
+    /// Destination address.
+    To(IpAddr),
     /// Source port.
     FromPort(Port),
     /// Destination port.
@@ -33,6 +35,7 @@ pub(super) fn with_iptables(mut command: ShellCommand, terms: &[Term]) -> ShellC
             Term::In(name) => command.option("-i", name),
             Term::Out(name) => command.option("-o", name),
             Term::From(address) => command.option("-s", address),
+            Term::To(address) => command.option("-d", address),
             Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
             Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
             Term::Ping(icmp) => command.option("-p", icmp),
@@ -49,6 +52,7 @@ pub(super) fn with_nft(mut command: ShellCommand, terms: &[Term]) -> Option<Shel
             Term::In(name) => command.option("iifname", nft_interface(name)?),
             Term::Out(name) => command.option("oifname", nft_interface(name)?),
             Term::From(address) => command.words(if address.is_ipv4() { "ip" } else { "ip6" }).option("saddr", address),
+            Term::To(address) => command.words(if address.is_ipv4() { "ip" } else { "ip6" }).option("daddr", address),
             Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
             Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
             Term::Ping(icmp) => command.option("meta l4proto", icmp),

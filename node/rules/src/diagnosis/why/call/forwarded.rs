@@ -121,7 +121,10 @@ impl Forwarded {
         let facts = answers.and_then(|answers| PairFacts::of(answers).server);
         // Docker's proxy accepts a connection before it calls the container, so its answer excuses no listener.
         let is_proven = works && !self.pair.server().endpoint.is_of_docker();
-        [self.binding.clone().tolerated(works), self.listener(facts, works).tolerated(is_proven)]
+        let hung = facts.and_then(|facts| packets::hung_server(self.pair.server(), self.target, facts));
+        let listener = hung.unwrap_or_else(|| self.listener(facts, works).tolerated(is_proven));
+
+        [self.binding.clone().tolerated(works), listener]
     }
 
     /// Returns whether the port leads to a socket at an address. Docker's proxy also leads IPv6 clients to IPv4.

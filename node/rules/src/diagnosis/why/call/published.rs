@@ -143,27 +143,27 @@ impl Published {
         // The client is the host's link, and no container.
         let mut steps = vec![hosts::containers(pair, PairFacts { client: None, ..facts }, works)];
         steps.extend(packets::between_hosts(pair, facts, result));
-        steps.push(self.listener(pair, facts.server).tolerated(works));
+        steps.push(self.listener(pair, facts.server, works));
         steps
     }
 
     /// Returns the step of a backend's listener. If the server has another port, the cure is another target, and not
     /// another question.
-    fn listener(&self, pair: &ContainerPair, facts: Option<&EndFacts>) -> WalkStep {
+    fn listener(&self, pair: &ContainerPair, facts: Option<&EndFacts>, works: bool) -> WalkStep {
         let PublishedPort { port, target, declared, ref nodes, ref addresses } = self.port;
         let target = Port { number: target, ..port };
-        let step = packets::listener(&self.inner, pair, target, facts);
+        let step = packets::listener(&self.inner, pair, target, facts, works);
 
-        // The step has a command only if it suggests another port.
+        // Beside a socket on the port, the step suggests no other port.
         let number = match facts.and_then(|facts| packets::nearest_port(pair, target, facts)) {
-            Some(number) if !step.message.commands.is_empty() => number,
+            Some(number) if number != target.number && !step.message.commands.is_empty() => number,
             _ => return step,
         };
 
         let mapping = format!("{}:{}", port.number, Port { number, ..port });
         let place = if declared { " in the label pontoon.publish" } else { "" };
         let cure = format!("the container listens on {number}: if that is the right server, publish {mapping}{place}");
-        let step = WalkStep::failure(StepKind::Listener, step.message.evidence, cure);
+        let step = WalkStep::failure(StepKind::Listener, step.message.evidence, cure).tolerated(works);
         if declared || !addresses.is_default() {
             return step;
         }

@@ -15,7 +15,7 @@ impl ClusterFacts<'_> {
         mode_of(self.state, &self.interfaces(&client.endpoint))
     }
 
-    fn is_restricted(&self, client: &End) -> bool {
+    pub(in crate::diagnosis::why) fn is_restricted(&self, client: &End) -> bool {
         self.egress_mode(client) != PolicyMode::Off
     }
 
