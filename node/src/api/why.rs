@@ -148,8 +148,29 @@ impl Investigation {
 
     /// Tests a pair in one address family.
     async fn walk(&self, pair: &ContainerPair) -> Vec<WalkStep> {
-        let facts = self.gather(pair, pair.questions(&self.question)).await;
+        let mut facts = self.gather(pair, pair.questions(&self.question)).await;
+        self.check_queue(pair, pair.questions(&self.question), &mut facts).await;
         walk(&self.question, pair, &facts)
+    }
+
+    /// Asks the server's node again for the connections that wait. Its first answer can precede the probe.
+    async fn check_queue(
+        &self,
+        pair: &ContainerPair,
+        [_, question]: [v1::EndQuestion; 2],
+        answers: &mut [EndAnswer; 2],
+    ) {
+        let [_, Ok(facts)] = answers else { return };
+        if facts.unaccepted > 0 || facts.listeners.is_empty() {
+            return;
+        }
+
+        // A question without another end tests no path.
+        let question = v1::EndQuestion { peer: question.endpoint, ..question };
+        if let Ok(again) = self.ask_end(pair.ends[1].endpoint.node, question).await {
+            facts.unaccepted = again.unaccepted;
+            facts.stopped_process = again.stopped_process;
+        }
     }
 
     /// Asks the nodes of client and server at the same time. In both arrays, the client comes first.

@@ -1,7 +1,7 @@
 //! ICMP echo requests of given sizes, without fragmentation: `ping -M do -s SIZE ADDRESS`.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io;
+use std::io::{self, IoSliceMut};
 use std::net::{IpAddr, SocketAddr};
 use std::ops::Range;
 use std::os::fd::{AsRawFd, OwnedFd};
@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
 use nix::sys::socket::{
-    AddressFamily, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrLike, SockaddrStorage, bind, recvfrom, sendto,
-    setsockopt, socket, sockopt,
+    AddressFamily, ControlMessageOwned, MsgFlags, SockFlag, SockProtocol, SockType, SockaddrLike, SockaddrStorage,
+    bind, recvfrom, recvmsg, sendto, setsockopt, socket, sockopt,
 };
 use nix::sys::time::TimeVal;
 use pontoon_rules::diagnosis::doctor::PathSizes;
@@ -133,6 +133,41 @@ pub(super) fn unanswered(fd: &OwnedFd, to: IpAddr, identifier: u16, count: u16, 
         missing.retain(|sequence| reply(source, identifier, &answer) != Some(*sequence));
     }
     Ok(missing.len() as u32)
+}
+
+/// Sends one echo request, and returns the size of the largest fragment of its answer. `None`: the answer is in one
+/// piece, or is missing. A router may cut an answer up, which it may not do with a packet of TCP.
+pub(super) fn largest_fragment(from: IpAddr, to: IpAddr, size: u32) -> Option<u32> {
+    let fd = open(from).ok()?;
+    let (level, option) = match from {
+        IpAddr::V4(_) => (libc::IPPROTO_IP, libc::IP_RECVFRAGSIZE),
+        IpAddr::V6(_) => (libc::IPPROTO_IPV6, libc::IPV6_RECVFRAGSIZE),
+    };
+    set_option(&fd, level, option, 1).ok()?;
+    setsockopt(&fd, sockopt::ReceiveTimeout, &TimeVal::new(0, TRY_TIMEOUT.subsec_micros().into())).ok()?;
+
+    let identifier: u16 = rand::random();
+    send(&fd, to, &request(to, identifier, 0, size)).ok()?;
+
+    let end = Instant::now() + TRY_TIMEOUT;
+    // The headers of IP and ICMP.
+    let mut start = [0; 128];
+    while Instant::now() < end {
+        let mut control = nix::cmsg_space!(libc::c_int);
+        let mut parts = [IoSliceMut::new(&mut start)];
+        let message = recvmsg::<()>(fd.as_raw_fd(), &mut parts, Some(&mut control), MsgFlags::empty()).ok()?;
+        let fragment = match message.cmsgs().ok()?.next() {
+            Some(ControlMessageOwned::Unknown(found)) => {
+                found.data_bytes.first_chunk().copied().map(u32::from_ne_bytes)
+            }
+            _ => None,
+        };
+
+        if reply(to, identifier, &start).is_some() {
+            return fragment;
+        }
+    }
+    None
 }
 
 /// Opens a raw ICMP socket with this source address.

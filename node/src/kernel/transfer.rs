@@ -2,6 +2,7 @@
 //! with padding. The server's kernel answers, and ignores the padding. This kernel has no socket for the answer, and
 //! resets the connection. So the server's program sees nothing.
 
+use std::collections::BTreeSet;
 use std::io::{self, ErrorKind, Read};
 use std::net::{IpAddr, SocketAddr};
 use std::time::{Duration, Instant};
@@ -52,13 +53,9 @@ pub(crate) fn test(request: &TestTransferRequest) -> io::Result<TestTransferResp
         sender.round(&Vec::from_iter([full_size; 2].into_iter().chain(smaller.clone())))?;
     }
 
-    let from = sender.from;
-    let largest_of = |sizes| Some(*echo::answered(from, &PathSizes::from([(to, sizes)])).ok()?.get(&to)?.last()?);
-    let answers_pings = request.pings && !echo::round_trips(from, to, 1)?.is_empty();
-    let largest_ping = answers_pings.then(|| {
-        let needs_size = sender.largest >= full_size;
-        largest_of([full_size].into()).or_else(|| needs_size.then(|| largest_of(smaller.collect()))?)
-    });
+    // Smaller pings matter only if the way there carries the full size.
+    let smaller = smaller.filter(|_| sender.largest >= full_size).collect();
+    let largest_ping = request.pings.then(|| largest_ping(sender.from, to, full_size, smaller));
 
     Ok(TestTransferResponse {
         full_size,
@@ -67,6 +64,18 @@ pub(crate) fn test(request: &TestTransferRequest) -> io::Result<TestTransferResp
         has_shrunk: full_size < first_mtu.min(server_size),
         ..TestTransferResponse::default()
     })
+}
+
+/// Returns the size of the largest ping that returns in one piece. `smaller`: the sizes to try after a loss.
+fn largest_ping(from: IpAddr, to: IpAddr, full_size: u32, smaller: BTreeSet<u32>) -> Option<u32> {
+    let largest_of = |sizes| Some(*echo::answered(from, &PathSizes::from([(to, sizes)])).ok()?.get(&to)?.last()?);
+
+    // Many servers answer no ping.
+    echo::round_trips(from, to, 1).ok()?.first()?;
+    match largest_of([full_size].into()) {
+        Some(_) => Some(echo::largest_fragment(from, to, full_size).unwrap_or(full_size)),
+        None => largest_of(smaller),
+    }
 }
 
 /// A raw socket to one server, and its results so far. All sizes are those of IP packets.

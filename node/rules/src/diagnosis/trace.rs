@@ -14,7 +14,11 @@ mod plan;
 mod script;
 mod visits;
 
-pub use self::log::{Dropped, Headers, TraceLog, TraceMessage};
+use std::net::SocketAddr;
+
+use pontoon_model::port::Protocol;
+
+pub use self::log::{Dropped, TraceLog, TraceMessage};
 pub(crate) use self::loss::{ALL_PORTS, checksum_offload_off, dropping_place};
 pub use self::loss::{Located, Loss, Traces, locate};
 pub use self::plan::TracePlan;
@@ -92,6 +96,21 @@ impl Hook {
     pub(crate) fn is_inbound(self) -> bool {
         self < Self::Forward
     }
+}
+
+/// A packet as a chain sees it.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Headers {
+    /// Source. The port of a ping has no meaning.
+    pub source: SocketAddr,
+    /// Destination.
+    pub destination: SocketAddr,
+    /// `None`: a ping.
+    pub protocol: Option<Protocol>,
+    /// Name of the incoming interface, if any.
+    pub incoming: String,
+    /// Name of the outgoing interface, if any.
+    pub outgoing: String,
 }
 
 /// A kind of packet at a hook.

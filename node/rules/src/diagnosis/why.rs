@@ -49,8 +49,6 @@ pub use self::call::CallSource as Caller;
 pub use self::call::first_upstream;
 pub use self::call::{Call, CallSource, Callee};
 #[doc(hidden)]
-pub use self::confirmation::Confirmation;
-#[doc(hidden)]
 pub use self::egress::{CalledAddress, RestrictedClient};
 pub use self::ends::{ClusterFacts, find_pairs};
 pub use self::names::RESOLVER;
@@ -132,7 +130,7 @@ pub struct ContainerPair {
     /// Warning about a container that waits for the server.
     waiting: Option<WalkStep>,
     /// The called name, if it also leads to other containers.
-    shared_name: Option<names::SharedName>,
+    shared_name: Option<SharedName>,
 }
 
 /// The service between a client and its server.
@@ -142,6 +140,38 @@ struct CalledService {
     address: IpAddr,
     /// Step that counts the ready backends.
     step: WalkStep,
+}
+
+/// A name of several containers that are no replicas of one another.
+#[derive(Debug, Clone, PartialEq, Eq)]
+struct SharedName {
+    name: String,
+    /// The containers, each with its node.
+    containers: Vec<String>,
+}
+
+/// The ends of a connection.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Ends {
+    /// Two containers on a network.
+    Inside,
+    /// A container, and a server outside its networks.
+    Outbound,
+    /// A node that stands in for a client outside the cluster, and a host.
+    Inbound,
+}
+
+/// The further test of a TCP connection that has opened.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq)]
+pub struct Confirmation {
+    probing: Probing,
+    /// Name or address that the client calls.
+    name: String,
+    port: u16,
+    ends: Ends,
+    /// False if a policy or an egress rule would record a ping.
+    may_ping: bool,
 }
 
 /// Reason why a node has given no facts.

@@ -52,8 +52,12 @@ impl Investigation {
         let probe = v1::InquireRequest { probe: Some(call.probe()), ..Default::default() };
         let backend_tests =
             Vec::from_iter(call.backends().into_iter().map(|(pair, questions)| self.gather(pair, questions)));
-        let (answer, backend_facts) = tokio::join!(self.ask(call.sender(), probe), join_all(backend_tests));
+        let (answer, mut backend_facts) = tokio::join!(self.ask(call.sender(), probe), join_all(backend_tests));
         let result = answer.and_then(|answer| answer.probe.ok_or(NoAnswer::Older));
+
+        let backends = call.backends().into_iter().zip(&mut backend_facts);
+        join_all(Vec::from_iter(backends.map(|((pair, questions), facts)| self.check_queue(pair, questions, facts))))
+            .await;
 
         if is_outside {
             let warning = "the probes come from a node: a firewall may treat other clients differently";

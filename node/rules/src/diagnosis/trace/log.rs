@@ -7,7 +7,7 @@ use pontoon_model::port::Protocol;
 use pontoon_proto::v1::{NotableRule, Sighting};
 
 use super::visits::Visit;
-use super::{DESTINATION_PORT_OFFSET, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot};
+use super::{DESTINATION_PORT_OFFSET, Headers, Hook, IpHeader, Marker, SOURCE_PORT_OFFSET, Spot};
 use crate::dataplane::ip_protocol;
 
 /// Maximum number of tables whose rules a trace reads.
@@ -37,21 +37,6 @@ impl TraceMessage {
     pub fn full_chain(&self) -> String {
         format!("{} {} {}", self.family, self.table, self.chain)
     }
-}
-
-/// A packet as a chain sees it.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Headers {
-    /// Source. The port of a ping has no meaning.
-    pub source: SocketAddr,
-    /// Destination.
-    pub destination: SocketAddr,
-    /// `None`: a ping.
-    pub protocol: Option<Protocol>,
-    /// Name of the incoming interface, if any.
-    pub incoming: String,
-    /// Name of the outgoing interface, if any.
-    pub outgoing: String,
 }
 
 impl Headers {

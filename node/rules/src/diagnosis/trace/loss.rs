@@ -58,7 +58,8 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
         let points = stages.concat();
 
         is_complete &= stages.len() == leg.len() && points.iter().all(|point| point.packets > 0);
-        losses.extend(by_rule(plan, traces, leg).or_else(|| by_counts(plan, traces, &points)));
+        let by_rule = by_rule(plan, traces, leg).map(|loss| at_first_port(traces, &points).unwrap_or(loss));
+        losses.extend(by_rule.or_else(|| by_counts(plan, traces, &points)));
     }
 
     if losses.is_empty() && plan.is_refused {
@@ -72,6 +73,20 @@ pub fn locate(plan: &TracePlan, traces: &Traces) -> Located {
     } else {
         Located::Unknown
     }
+}
+
+/// Returns the fault at the client's port that sends the probes astray. A rule then drops them only as a consequence.
+fn at_first_port(traces: &Traces, points: &[Point<'_>]) -> Option<Loss> {
+    let first = points.first()?;
+    let mut at_client = points.iter().take_while(|point| point.stage == first.stage).filter_map(|point| point.seen);
+    let Seen { waypoint, sighting, .. } = at_client.find(|seen| seen.hook == Hook::Postrouting)?;
+    let port = trace_of(traces, waypoint)?.ports.iter().find(|port| port.interface == sighting.interface)?;
+
+    let fate = "the probes go astray, and are dropped";
+    if port.has_left {
+        return Some(Loss::at(&waypoint.its_host(), fate, cause::at_port(port, &waypoint.name)?));
+    }
+    Some(Loss::at(waypoint, fate, cause::past_port(sighting, &port.bridge_mac)?))
 }
 
 /// Returns the rule or the queue that has dropped some of the probes, whatever their counts are.

@@ -396,6 +396,12 @@ impl Call {
                 failure(StepKind::Probe, evidence, "a guess: one of the backends refuses, or a rule limits the rate");
             return step.tolerated(true).followed_by(self.probing.trace(result));
         }
-        self.probing.step(result, guess).confirmed_by(self.confirmation.clone())
+
+        let mut step = self.probing.step(result, guess).confirmed_by(self.confirmation.clone());
+        let may_be_proxied = self.forwarded.as_ref().is_some_and(|port| port.may_be_proxied(&self.probing.client));
+        if may_be_proxied && step.confirmation().is_some() {
+            step.message.evidence += "; Docker's proxy may have answered in the container's place";
+        }
+        step
     }
 }

@@ -12,7 +12,7 @@ use pontoon_proto::v1::{
 };
 
 use super::probes::Probing;
-use super::{CallSource, ClusterFacts, ContainerPair, Question, WalkStep};
+use super::{CallSource, ClusterFacts, Confirmation, ContainerPair, Ends, Question, WalkStep};
 use crate::diagnosis::trace::{Located, TracePlan, Traces, Waypoint, dropping_place};
 use crate::diagnosis::way;
 
@@ -20,30 +20,6 @@ use crate::diagnosis::way;
 const MIN_PATH_MTU: u32 = 576;
 /// Maximum number of rules in a step.
 const MAX_RULES: usize = 3;
-
-/// The ends of a connection.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Ends {
-    /// Two containers on a network.
-    Inside,
-    /// A container, and a server outside its networks.
-    Outbound,
-    /// A node that stands in for a client outside the cluster, and a host.
-    Inbound,
-}
-
-/// The further test of a TCP connection that has opened.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq)]
-pub struct Confirmation {
-    probing: Probing,
-    /// Name or address that the client calls.
-    name: String,
-    port: u16,
-    ends: Ends,
-    /// False if a policy or an egress rule would record a ping.
-    may_ping: bool,
-}
 
 impl ClusterFacts<'_> {
     /// Returns the further test of a call.
@@ -112,8 +88,10 @@ impl Confirmation {
         }
 
         let (evidence, size) = if (1..full_size).contains(&largest_ping) {
-            let pings = format!("{server} answers pings of {largest_ping} bytes, and none of {full_size} bytes");
-            (format!("large downloads stall, unless a filter limits only pings: {pings}"), largest_ping)
+            let pings = format!(
+                "pings of {largest_ping} bytes return from {server} in one piece, and those of {full_size} bytes do not"
+            );
+            (format!("large downloads can stall: {pings}"), largest_ping)
         } else if test.has_shrunk && self.ends == Ends::Outbound {
             let limit = format!("the path to {server} carries only packets of {full_size} bytes");
             (format!("{limit}: large downloads stall, unless the server gets the path's ICMP messages"), full_size)

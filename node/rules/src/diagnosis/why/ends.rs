@@ -12,9 +12,8 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{BackendState, MovableHolder, StepKind};
 
 use super::labels::{clause_about, rule_cure};
-use super::names::SharedName;
 use super::question::Called;
-use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, WalkStep};
+use super::{CalledService, ContainerPair, End, MAX_PAIRS, Question, SharedName, WalkStep};
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::compose::{lasting_name, without_number};
 use crate::containers::facts::ContainerFacts;

@@ -7,7 +7,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ProbeResult, Resolution, StepKind, WhyStep};
 
 use super::probes::{self, Probing};
-use super::{ContainerPair, End, PairFacts, Question, WalkStep};
+use super::{ContainerPair, End, PairFacts, Question, SharedName, WalkStep};
 use crate::features::movable::RIVALS_CURE;
 
 /// Address of the resolver in Docker's containers.
@@ -22,14 +22,6 @@ pub(super) const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove
 
 /// Cure for a silent name server in a container of podman or CNI.
 const SILENT_CURE: &str = "repair that name server, or create the container again with another one";
-
-/// A name of several containers that are no replicas of one another.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(super) struct SharedName {
-    pub(super) name: String,
-    /// The containers, each with its node.
-    pub(super) containers: Vec<String>,
-}
 
 impl SharedName {
     /// Adds the name to the failure of one of its containers.

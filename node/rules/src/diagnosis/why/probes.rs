@@ -16,6 +16,9 @@ const FEW_SAMPLES: u32 = 2;
 /// Loss from which a connection counts as failed, in percent.
 const FATAL_LOSS: u32 = 80;
 
+/// Error of a connection that has opened, and has ended before the client could notice.
+const RESET: &str = "connection reset";
+
 /// Returns the probes to an address. Only a container gets many: a host's `ufw limit` would lock the client out, and a
 /// foreign server has not asked for them.
 pub(super) fn to(address: IpAddr, port: Option<Port>, is_container: bool) -> ProbeQuestion {
@@ -94,6 +97,7 @@ impl Probing {
                 return WalkStep::ok(StepKind::Probe, evidence)
                     .followed_by(result.is_reset.then(|| self.trace(result)));
             }
+            None if result.error == RESET => fails("it opens, and gets a reset at once"),
             None if is_answered(result) => {
                 failure(format!("the first probe to {} has failed", self.server)).tolerated(true)
             }
@@ -133,7 +137,8 @@ impl Probing {
 
     pub(super) fn plan(&self, result: &ProbeResult) -> TracePlan {
         // A stall or a reset shows only in a whole connection. The other faults show in single packets.
-        let connects = (result.stalls || result.is_reset) && !is_lossy(result) && result.refused == 0;
+        let is_reset = result.is_reset || result.error == RESET;
+        let connects = (result.stalls || is_reset) && !is_lossy(result) && result.refused == 0;
         let samples = if connects {
             0
         } else if is_answered(result) {

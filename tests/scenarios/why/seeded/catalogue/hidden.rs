@@ -32,7 +32,7 @@ fn of_sizes() -> Vec<Fault> {
         .undo("h1# nft delete table inet mss || true
              router# nft delete table inet planted; ip route del 192.168.140.200
              router# ip route replace 198.51.100.0/24 via 203.0.113.10"),
-        fault("a narrow way back without ICMP", "CLI 198.51.100.10:80", "large downloads stall", "h1# docker run -d --name CLI --net app IMAGE
+        fault("a narrow way back without ICMP", "CLI 198.51.100.10:80", "large downloads can stall", "h1# docker run -d --name CLI --net app IMAGE
              router# nft 'table inet planted { chain c { type filter hook output priority 0; icmp type destination-unreachable drop; }; }'
              router# ip route add 192.168.140.200 dev ens33 mtu lock 1300")
         .fetch(ECHO)
@@ -41,14 +41,14 @@ fn of_sizes() -> Vec<Fault> {
              router# nft delete table inet planted; ip route del 192.168.140.200"),
         fault("a rule against large packets in the server", "web db:80", "chain inet planted c of container db", "h2/db# nft 'table inet planted { chain c { type filter hook input priority 0; meta length > 900 drop; }; }'")
         .fetch(LONG)
-        .undo("h2/db# nft delete table inet planted"),
+        .by_hand("own firewall", "h2/db# nft delete table inet planted"),
         fault("a queue that is too short for large packets", "CLI db:80", "the queue tbf of eth0", "h1# docker run -d --name CLI --net app IMAGE
              h1/CLI# tc qdisc add dev eth0 root tbf rate 10mbit burst 600 limit 10000")
         .fetch(LONG),
         fault("a rule against data", "web db:80", "can drop its later packets", "h2/db# nft 'table inet planted { chain c { type filter hook output priority 0; tcp flags & psh != 0 drop; }; }'")
         .doubt()
         .by_hand("remove that rule", "h2/db# nft delete table inet planted"),
-        fault("a reset after the handshake", "web db:80", "its next packet gets a reset", "h2/db# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 80 tcp flags & (syn | rst) == 0 reject with tcp reset; }; }'")
+        fault("a reset after the handshake", "web db:80", "chain inet planted c of container db", "h2/db# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 80 tcp flags & (syn | rst) == 0 reject with tcp reset; }; }'")
         .undo("h2/db# nft delete table inet planted"),
     ]
 }
@@ -77,25 +77,60 @@ fn of_other_clients() -> Vec<Fault> {
 
 fn of_programs() -> Vec<Fault> {
     vec![
-        fault("a stopped process", "web SRV:80", "a signal has stopped its process", "h2# docker run -d --name SRV --net app SERVER
+        fault(
+            "a stopped process",
+            "web SRV:80",
+            "a signal has stopped its process",
+            "h2# docker run -d --name SRV --net app SERVER
              h1# until docker exec web wget -qO- SRV/hostname
-             h2# docker kill --signal STOP SRV"),
-        fault("a stopped process behind -p", "outside h2:8080", "a signal has stopped its process", "h2# docker kill --signal STOP db")
+             h2# docker kill --signal STOP SRV",
+        ),
+        fault(
+            "a stopped process behind -p",
+            "outside h2:8080",
+            "a signal has stopped its process",
+            "h2# docker kill --signal STOP db",
+        )
         .undo("h2# docker kill --signal CONT db"),
-        fault("a shared alias", "web SRV-api:80", "several containers share the name SRV-api", "h1# docker run -d --name CLI --net app --network-alias SRV-api IMAGE
+        fault(
+            "a shared alias",
+            "web SRV-api:80",
+            "several containers share the name SRV-api",
+            "h1# docker run -d --name CLI --net app --network-alias SRV-api IMAGE
              h2# docker run -d --name SRV --net app --network-alias SRV-api SERVER
-             h1# until docker exec web wget -qO- SRV/hostname")
-        .fetch("for ip in $(nslookup -type=a SRV-api | grep -o '10[.]9[.0-9]*'); do wget -qO- $ip/hostname || exit; done")
+             h1# until docker exec web wget -qO- SRV/hostname",
+        )
+        .fetch(
+            "for ip in $(nslookup -type=a SRV-api | grep -o '10[.]9[.0-9]*'); do wget -qO- $ip/hostname || exit; done",
+        )
         .by_hand("take the alias", "h1# docker rm -f CLI"),
-        fault("a dead proxy in the environment", "CLI db:80", "call the proxy db:3128", "h1# docker run -d --name CLI --net app -e http_proxy=http://me:secret@db:3128 IMAGE")
+        fault(
+            "a dead proxy in the environment",
+            "CLI db:80",
+            "call the proxy db:3128",
+            "h1# docker run -d --name CLI --net app -e http_proxy=http://me:secret@db:3128 IMAGE",
+        )
         .doubt()
-        .by_hand("no_proxy", "h1# docker rm -f CLI
-             h1# docker run -d --name CLI --net app IMAGE"),
-        fault("a server that ignores pings", "web SRV", "icmp_echo_ignore_all", "h2# docker run -d --name SRV --net app --sysctl net.ipv4.icmp_echo_ignore_all=1 IMAGE")
+        .by_hand(
+            "no_proxy",
+            "h1# docker rm -f CLI
+             h1# docker run -d --name CLI --net app IMAGE",
+        ),
+        fault(
+            "a server that ignores pings",
+            "web SRV",
+            "icmp_echo_ignore_all",
+            "h2# docker run -d --name SRV --net app --sysctl net.ipv4.icmp_echo_ignore_all=1 IMAGE",
+        )
         .fetch("ping -c 1 SRV")
         .by_hand("remove that setting", "h2/SRV# sysctl -w net.ipv4.icmp_echo_ignore_all=0"),
-        fault("a TTL of 1", "CLI 198.51.100.10:80", "an expired TTL", "h1# docker run -d --name CLI --net app IMAGE
-             h1/CLI# sysctl -w net.ipv4.ip_default_ttl=1")
+        fault(
+            "a TTL of 1",
+            "CLI 198.51.100.10:80",
+            "an expired TTL",
+            "h1# docker run -d --name CLI --net app IMAGE
+             h1/CLI# sysctl -w net.ipv4.ip_default_ttl=1",
+        )
         .by_hand("ip_default_ttl", "h1/CLI# sysctl -w net.ipv4.ip_default_ttl=64"),
     ]
 }

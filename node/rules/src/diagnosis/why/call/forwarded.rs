@@ -110,6 +110,11 @@ impl Forwarded {
         (client.node != server.node && self.family == Family::V4).then(|| Stage::plain([server]))
     }
 
+    /// Returns whether Docker's proxy may accept the connections of a client, before it calls the container.
+    pub(super) fn may_be_proxied(&self, client: &Waypoint) -> bool {
+        self.pair.server().endpoint.is_of_docker() && self.stage(client).is_none()
+    }
+
     /// Returns the container with its questions. Only the server's question has a port, and none has probes.
     pub(super) fn questions(&self) -> (&ContainerPair, [EndQuestion; 2]) {
         let [_, server] = self.pair.questions(&self.inner);
