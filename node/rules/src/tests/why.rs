@@ -509,10 +509,13 @@ fn loss_gets_a_figure_and_is_not_taken_for_a_narrow_path() {
 }
 
 #[test]
-fn a_server_that_hangs_fails_although_its_kernel_answers() {
+fn a_server_that_hangs_is_a_warning_and_a_stopped_one_fails() {
     let mut connection = Connection::working();
     connection.server().unaccepted = 3;
-    connection.fails_at(StepKind::Listener, "accepts no connection on 0.0.0.0:5432");
+    connection.warns_at(StepKind::Listener, "accepts no connection on 0.0.0.0:5432");
+
+    connection.client().probes = vec![ProbeResult::default()];
+    connection.fails_at(StepKind::Probe, "no answer");
 
     connection.server().stopped_process = 77;
     connection.fails_at(StepKind::Listener, "a signal has stopped its process 77");

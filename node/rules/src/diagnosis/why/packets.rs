@@ -128,7 +128,7 @@ pub(super) fn nearest_port(pair: &ContainerPair, port: Port, facts: &EndFacts) -
     reachable.map(|socket| socket.port()).min_by_key(|other| other.abs_diff(port.number))
 }
 
-/// Returns the failure for a program that takes nothing from its socket. Its kernel still answers the probes.
+/// Returns the step for a program that takes nothing from its socket. Its kernel still answers the probes.
 pub(super) fn hung_server(server: &End, port: Port, facts: &EndFacts) -> Option<WalkStep> {
     let socket = listening_sockets(facts).find(|socket| socket.port() == port.number && facts.unaccepted > 0)?;
     let evidence = match port.protocol {
@@ -138,18 +138,17 @@ pub(super) fn hung_server(server: &End, port: Port, facts: &EndFacts) -> Option<
         Protocol::Udp => format!("the program in {server} reads no datagram on {socket}"),
     };
 
-    Some(match facts.stopped_process {
-        0 => WalkStep::failure(
-            StepKind::Listener,
-            evidence,
-            "the server hangs or is overloaded: read its log, and restart it",
-        ),
-        pid => {
-            let evidence = format!("{evidence}, and a signal has stopped its process {pid}");
-            WalkStep::failure(StepKind::Listener, evidence, "let the process continue")
-                .run(&server.node, ShellCommand::new("kill -CONT").value(pid))
-        }
-    })
+    if facts.stopped_process > 0 {
+        let evidence = format!("{evidence}, and a signal has stopped its process {}", facts.stopped_process);
+        let resume = ShellCommand::new("kill -CONT").value(facts.stopped_process);
+        return Some(
+            WalkStep::failure(StepKind::Listener, evidence, "let the process continue").run(&server.node, resume),
+        );
+    }
+
+    // A second of waiting proves no hang. Some programs never read a socket of UDP that they only send with.
+    let cure = "the server hangs or is overloaded: read its log, and restart it";
+    (port.protocol == Protocol::Tcp).then(|| WalkStep::failure(StepKind::Listener, evidence, cure).tolerated(true))
 }
 
 /// Checks whether the server listens on the port, and takes its connections. `works`: a probe has got an answer.
@@ -160,8 +159,9 @@ pub(super) fn listener(
     facts: Option<&EndFacts>,
     works: bool,
 ) -> WalkStep {
-    let hung = facts.and_then(|facts| hung_server(pair.server(), port, facts));
-    hung.unwrap_or_else(|| bound_socket(question, pair, port, facts).tolerated(works))
+    let bound = bound_socket(question, pair, port, facts);
+    let hung = facts.filter(|_| !bound.fails()).and_then(|facts| hung_server(pair.server(), port, facts));
+    hung.unwrap_or_else(|| bound.tolerated(works))
 }
 
 /// Checks whether the server has a socket on the port, at the called address. `facts`: the server's facts.

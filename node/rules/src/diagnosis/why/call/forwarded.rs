@@ -126,8 +126,10 @@ impl Forwarded {
         let facts = answers.and_then(|answers| PairFacts::of(answers).server);
         // Docker's proxy accepts a connection before it calls the container, so its answer excuses no listener.
         let is_proven = works && !self.pair.server().endpoint.is_of_docker();
-        let hung = facts.and_then(|facts| packets::hung_server(self.pair.server(), self.target, facts));
-        let listener = hung.unwrap_or_else(|| self.listener(facts, works).tolerated(is_proven));
+        let bound = self.listener(facts, works);
+        let listening = facts.filter(|_| !bound.fails());
+        let hung = listening.and_then(|facts| packets::hung_server(self.pair.server(), self.target, facts));
+        let listener = hung.unwrap_or_else(|| bound.tolerated(is_proven));
 
         [self.binding.clone().tolerated(works), listener]
     }
