@@ -253,9 +253,10 @@ fn frame_chains() -> String {
     let from_port = [
         // With `br_netfilter`, the table for packets runs at priority 0 of this hook.
         "type filter hook prerouting priority -190; policy accept;",
+        // This priority is no claim, so an open port needs no lookup.
+        &format!("meta priority {RELEASED_PRIORITY} accept"),
         // A saved copy of older tables lacks the claim, and the next rules give an outdated ticket.
         "meta priority != none meta priority set meta priority map @claims accept",
-        &format!("meta priority {RELEASED_PRIORITY} accept"),
         // Options and routing headers can name a further destination. A frame with a VLAN tag has another type.
         "ether type ip ip hdrlength 5 meta priority set iifname . ether saddr . ip saddr map @own4 accept",
         "ether type ip6 exthdr rt missing meta priority set iifname . ether saddr . ip6 saddr map @own6 accept",
