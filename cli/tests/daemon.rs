@@ -215,7 +215,8 @@ fn a_stale_answer_warns_on_standard_error() {
     let done = run(&daemon, "network ls -q --stale");
     assert_eq!((done.code, done.stdout.as_str()), (Some(0), "a\nb\n"));
     assert!(
-        done.stderr.starts_with("warning: this output shows this host's own copy of the cluster's data, at index 42"),
+        done.stderr.starts_with("warning: this output shows this host's own copy of the cluster's data")
+            && done.stderr.contains("(index 42)"),
         "{done:?}"
     );
     assert_eq!(run(&daemon, "network ls -q").stderr, "");

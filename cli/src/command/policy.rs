@@ -51,8 +51,12 @@ pub(super) async fn run(command: &PolicyCommand, session: &Session, output: &Out
         }
         PolicyCommand::Drops { network, suggest, labels, list: options } => {
             session.require(&[SUGGESTED_LABELS.needed_by("--labels", *labels)]).await?;
-            let mut answer = drops(network, session, output).await?;
+            let mut answer = drops(network, session).await?;
             let daemon_option = session.daemon_option.as_deref();
+
+            // The daemon of each release also warns about its suggestions, which only `--suggest` prints.
+            let warnings = answer.warnings.iter().filter(|warning| *suggest || !warning.contains(" suggested "));
+            output.warnings(&Vec::from_iter(warnings.cloned()));
 
             if *suggest {
                 let text = if *labels { render::policy::labels } else { render::policy::suggestions };
@@ -142,7 +146,7 @@ async fn list(
 }
 
 /// Reads the refusals, and prints the warnings of the answer.
-async fn drops(network: &str, session: &Session, output: &Output) -> Result<ListDropsResponse, Failure> {
+async fn drops(network: &str, session: &Session) -> Result<ListDropsResponse, Failure> {
     let request = ListDropsRequest { network: network.to_owned() };
     let mut answer = session.call(Kind::READ, "asking the hosts", session.policies().list_drops(request)).await?;
 
@@ -150,8 +154,6 @@ async fn drops(network: &str, session: &Session, output: &Output) -> Result<List
     if answer.egress_mode == 0 {
         answer.set_egress_mode(PolicyMode::Off);
     }
-
-    output.warnings(&answer.warnings);
     Ok(answer)
 }
 

@@ -59,8 +59,8 @@ pub(crate) fn banner(freshness: &Freshness) -> Option<String> {
     let Freshness { applied_index, applied_ms, .. } = freshness;
     let time = time(*applied_ms);
     Some(format!(
-        "warning: this output shows this host's own copy of the cluster's data, at index {applied_index}, {time}; later changes are \
-         missing: {reason}\n"
+        "warning: this output shows this host's own copy of the cluster's data, and lacks the changes of other hosts \
+         after {time} (index {applied_index}): {reason}\n"
     ))
 }
 

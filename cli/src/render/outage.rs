@@ -71,8 +71,9 @@ fn replacement(dead: &[&Member]) -> String {
     let width = takeover.len();
     format!(
         "To run the containers of {hosts} here, make sure that it is off, and type:\n  \
-         {takeover}  # only for containers with a fixed address\n  \
-         {:width$}  # in the project's folder; volumes do not move\n",
+         {takeover}  # only for fixed addresses, such as --ip\n  \
+         {:width$}  # in the project's folder, with that host's profile\n\
+         Volumes do not move, and a database that starts here gets the traffic: give it the data first.\n",
         "docker compose up -d"
     )
 }
@@ -107,8 +108,9 @@ Still works on this host: running containers, with their names and ports;
   docker run, docker compose up and docker compose down
 Must wait: pontoon commands that change networks, services, ports or rules
 To run the containers of h1 here, make sure that it is off, and type:
-  pontoon node takeover h1  # only for containers with a fixed address
-  docker compose up -d      # in the project's folder; volumes do not move
+  pontoon node takeover h1  # only for fixed addresses, such as --ip
+  docker compose up -d      # in the project's folder, with that host's profile
+Volumes do not move, and a database that starts here gets the traffic: give it the data first.
 
 ";
         assert_eq!(advice(&without_leader(Outage::HostDown)), expected);

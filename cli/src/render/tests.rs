@@ -508,7 +508,8 @@ fn the_status_of_a_node_alone_or_without_leader() {
 fn a_stale_answer_has_a_banner() {
     let mut freshness =
         Freshness { applied_index: 118, applied_ms: NOW_MS, reason: "no leader".into(), ..Default::default() };
-    let text = "warning: this output shows this host's own copy of the cluster's data, at index 118, 2026-03-01T12:00:00Z; later changes are missing: ";
+    let text = "warning: this output shows this host's own copy of the cluster's data, and lacks the changes of \
+                other hosts after 2026-03-01T12:00:00Z (index 118): ";
     assert_eq!(banner(&freshness), Some(format!("{text}no leader\n")));
     freshness.reason.clear();
     assert_eq!(banner(&freshness), Some(format!("{text}requested with --stale\n")));

@@ -71,7 +71,7 @@ pub fn notices(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<Notice> {
 
         warnings.insert(Notice::new(
             format!(
-                "the Compose service {service} has a writable volume on several hosts ({}), so its clients write to \
+                "the Compose service {service} has a writable volume on several hosts ({}), so its clients can write to \
                  different data{when}",
                 Vec::from_iter(names).join(", ")
             ),

@@ -68,10 +68,22 @@ pub fn unconnected(state: &State, me: NodeId, seen: &SeenEngine) -> BTreeMap<Str
         is_ours && !attachment.endpoint.is_empty() && !connected.contains(&attachment.endpoint)
     };
 
+    // A restart on such a network fails, and leaves the container stopped.
+    let is_of_another_cluster = |attachment: &SeenAttachment| {
+        let network = seen.networks.iter().find(|network| network.id == attachment.network);
+        let clusters = network.and_then(|network| network.cluster).zip(state.cluster.as_ref());
+        clusters.is_some_and(|(its, own)| its != own.id)
+    };
+
     let mut found = BTreeMap::new();
     for container in seen.containers.iter().filter(|container| !container.idle) {
         for attachment in container.attachments.iter().filter(is_lost) {
-            let cure = format!("run {}", ShellCommand::new("docker restart").arg(&container.name));
+            let cure = if is_of_another_cluster(attachment) {
+                "that network belongs to another cluster: create the container again on a network of this one"
+                    .to_owned()
+            } else {
+                format!("run {}", ShellCommand::new("docker restart").arg(&container.name))
+            };
             found.insert(attachment.endpoint.clone(), Unconnected::new(container, &attachment.name, cure));
         }
     }

@@ -47,7 +47,7 @@ impl WaitReason {
         let holder = Rival::all(state).filter(is_ahead).max_by(|a, b| a.rank().cmp(&b.rank()));
         let history = own.history(state).unwrap_or_default();
         let (why, cure) = match &holder {
-            Some(holder) => because_of(state, holder, dead),
+            Some(holder) => because_of(state, holder, &history, dead),
             None => without_holder(state, own.role.phase, &history),
         };
 
@@ -71,12 +71,16 @@ impl WaitReason {
 }
 
 /// Returns the reason and the cure for a container whose rival holds the role.
-fn because_of(state: &State, holder: &Rival, dead: &BTreeSet<NodeId>) -> (String, String) {
+fn because_of(state: &State, holder: &Rival, waiting: &History, dead: &BTreeSet<NodeId>) -> (String, String) {
     let node = node_name(state, holder.node);
     let rival = format!("{} on {node}", holder.container);
 
     if dead.contains(&holder.node) {
         (format!("{rival} has served last, and its host does not answer"), format!("start {node}"))
+    } else if holder.serves(state) && waiting.is_stale {
+        let cure =
+            "this copy lacks the other one's writes, and may stay as it is: keep its volume while you need its data";
+        (format!("{rival} serves"), cure.to_owned())
     } else if holder.serves(state) {
         (format!("{rival} serves"), "keep both copies until you know which one has the right data".to_owned())
     } else if holder.endpoint(state).is_some_and(Endpoint::is_up) {

@@ -29,6 +29,18 @@ fn a_running_container_without_its_endpoint_needs_a_restart() {
 }
 
 #[test]
+fn a_container_on_a_network_of_another_cluster_is_not_told_to_restart() {
+    let mut world = World::new();
+    let web = world.network("web");
+    let left = SeenNetwork { cluster: Some(ClusterId(8)), ..of_cluster("l", &web) };
+    let containers = vec![container("old", &[("l", "old-ep")])];
+    let seen = SeenEngine { networks: vec![left], containers, ..SeenEngine::default() };
+
+    let cure = &unconnected(&world.state, world.me, &seen)["old-ep"].cure;
+    assert!(cure.contains("another cluster") && !cure.contains("restart"), "{cure}");
+}
+
+#[test]
 fn a_dropped_network_of_pontoon_is_found_by_its_name_or_its_id() {
     let dropped = |mode| Unconnected::dropped(&engine_with(Vec::new()), &container("c1", &[]), mode);
 
