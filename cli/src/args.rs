@@ -4,6 +4,7 @@ mod address;
 mod admin;
 mod cluster;
 mod daemon;
+mod docker;
 mod events;
 mod examples;
 mod filter;
@@ -38,6 +39,7 @@ pub(crate) use cluster::{
     BackupArgs, ClusterCommand, FirstNodeArgs, InitArgs, JoinArgs, JoinWith, LeaveArgs, RecoverArgs, ResetArgs,
     RestoreArgs, Setting, StatusArgs,
 };
+pub(crate) use docker::BY_AGE;
 pub(crate) use events::{EVENTS, EventsArgs};
 pub(crate) use filter::{Facts, LABEL, Sieve, label_facts, port_facts};
 pub(crate) use list::{ListOptions, Schema};
@@ -531,6 +533,15 @@ pub(crate) struct PsArgs {
     /// List stopped containers, too
     #[arg(short, long)]
     pub(crate) all: bool,
+    /// Docker's option, which gets an error with a cure
+    #[arg(short, long, hide = true)]
+    pub(crate) latest: bool,
+    /// Docker's option, which gets an error with a cure
+    #[arg(short = 'n', long, hide = true)]
+    pub(crate) last: Option<u32>,
+    /// Docker's option, which gets an error with a cure
+    #[arg(short, long, hide = true)]
+    pub(crate) size: bool,
     #[command(flatten)]
     pub(crate) list: ListOptions,
     #[command(flatten)]

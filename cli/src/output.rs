@@ -177,6 +177,18 @@ impl Output {
         self.format == Format::Table
     }
 
+    /// Returns the template for the rows of a list.
+    pub(crate) fn template(&self) -> Option<&Template> {
+        self.template.as_ref().filter(|_| self.is_text())
+    }
+
+    /// Prints a note on standard error, unless the output is for programs.
+    pub(crate) fn note(&self, note: &str) {
+        if self.is_text() {
+            stderr(&format!("note: {note}\n"));
+        }
+    }
+
     /// Returns whether the reader of standard output has closed the pipe.
     pub(crate) fn closed(&self) -> bool {
         self.closed.get()

@@ -459,7 +459,9 @@ fn a_wrong_field_or_filter_names_the_right_ones() {
     for (line, code, hint) in [
         ("ps --format {{.Nmes}}", 2, "unknown field .Nmes: use .Addresses, .Created"),
         ("--format {{.Nmes}} ps", 1, "unknown field .Nmes: use .Addresses, .Created"),
-        ("ps --filter nmae=web", 2, "unknown key: use ancestor, health"),
+        ("ps --filter nmae=web", 2, "unknown key: use ancestor, exited"),
+        ("ps -l", 1, "| sort"),
+        ("ps --filter name=(", 2, "name is a regular expression"),
         ("ps --filter status=up", 2, "status must be one of created, running, exited"),
         ("node ls -q --filter name=hots1", 0, "note: nothing matches name=hots1; the list has $(reboot), -f, host1"),
     ] {

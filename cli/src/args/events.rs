@@ -4,7 +4,7 @@ use clap::Args;
 use jiff::Timestamp;
 use pontoon_proto::value::{duration, trimmed};
 
-use super::filter::Keys;
+use super::filter::{Keys, Matching};
 use super::list::{ListOptions, Schema};
 use super::value::number;
 
@@ -37,6 +37,7 @@ pub(crate) const EVENTS: Schema = Schema {
     columns: &["TIME", "LEVEL", "TEXT"],
     extras: &["TYPE", "ACTION", "NODE", "NETWORK", "CONTAINER", "SERVICE"],
     filters: EventsArgs::FILTERS,
+    matching: Matching::Plain,
     quiet: "texts",
 };
 

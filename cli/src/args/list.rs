@@ -2,7 +2,7 @@
 
 use clap::{Arg, Args};
 
-use super::filter::{self, Keys, Sieve};
+use super::filter::{self, Keys, Matching, Sieve};
 use super::template::{Fields, Layout, field_list};
 use super::value::Pair;
 
@@ -18,6 +18,9 @@ pub(crate) struct ListOptions {
     pub(crate) filters: Vec<Pair>,
     #[arg(short, long)]
     pub(crate) quiet: bool,
+    /// Print the whole ids of containers; no other value is ever cut
+    #[arg(long)]
+    pub(crate) no_trunc: bool,
 }
 
 /// The columns, fields and filters of a list.
@@ -25,9 +28,10 @@ pub(crate) struct ListOptions {
 pub(crate) struct Schema {
     /// Headings of the table. Each column is also a field of templates.
     pub(crate) columns: &'static [&'static str],
-    /// Headings of the fields that only templates have.
+    /// Headings of the fields that only templates have. In templates, an extra hides a column with its heading.
     pub(crate) extras: &'static [&'static str],
     pub(crate) filters: Keys,
+    pub(crate) matching: Matching,
     /// Subject of `--quiet`, in the plural.
     pub(crate) quiet: &'static str,
 }
@@ -36,7 +40,9 @@ impl Schema {
     /// Returns a function that fits the [`ListOptions`] of a command to this list.
     pub(super) fn options(self) -> impl Fn(Arg) -> Arg {
         move |option| match option.get_id().as_str() {
-            "filters" => option.value_parser(filter::parser(self.filters)).help(filter::help(self.filters)),
+            "filters" => {
+                option.value_parser(filter::parser(self.filters, self.matching)).help(filter::help(self.filters))
+            }
             "quiet" => option.help(format!("Print only {}", self.quiet)),
             "format" => option.value_parser(move |text: &str| self.layout(text)).help(format!(
                 "table, json, yaml, or a Go template as in Docker, also after the word table. Fields: {}",
@@ -57,7 +63,7 @@ impl Schema {
 
     /// Returns the filters of a command.
     pub(crate) fn sieve(self, options: &ListOptions) -> Sieve<'_> {
-        Sieve::new(self.filters, &options.filters)
+        Sieve::new(self.filters, self.matching, &options.filters)
     }
 
     /// Returns the heading of each field.
@@ -73,6 +79,9 @@ impl Schema {
 
 /// Converts a heading such as `OPEN ON` to the name `OpenOn`.
 fn field_name(heading: &str) -> String {
+    if heading == "IPV6" {
+        return "IPv6".to_owned();
+    }
     if ACRONYMS.contains(&heading) {
         return heading.to_owned();
     }

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use clap::ValueEnum;
 use gotmpl::{MissingKey, TemplateError, ToValue, Value};
 use pontoon_proto::value::keyword;
+use regex_lite::{Captures, Regex};
 
 /// A function of templates.
 type Function = fn(&[Value]) -> Result<String, TemplateError>;
@@ -16,6 +17,13 @@ const FUNCTIONS: [(&str, Function); 4] = [
     ("upper", |values| Ok(text(values)?.to_uppercase())),
     ("truncate", truncate),
 ];
+
+/// Start of the hidden field that holds the value of one label. The library has no methods such as `.Label`.
+const LABEL_FIELD: &str = "label ";
+/// Field with all labels of a row.
+const LABELS: &str = "Labels";
+/// Fields of `docker ps` that no host reports.
+const ONLY_IN_DOCKER: [&str; 5] = ["Command", "LocalVolumes", "Mounts", "Platform", "Size"];
 
 /// Values of one row, by the names of the fields.
 pub(crate) type Fields = BTreeMap<String, String>;
@@ -52,9 +60,9 @@ impl Layout {
 
         let columns = text.strip_prefix("table").map(|rest| rest.trim_matches(' '));
         let source = columns.unwrap_or(text).replace("\\t", "\t").replace("\\n", "\n");
-        let template = Template { source, is_table: columns.is_some() };
+        let template = Template::new(&source, columns.is_some());
 
-        template.compile(false).map_err(|error| error.to_string())?;
+        template.compile(false).map_err(|error| with_cure(&error))?;
         Ok(Self::Template(template))
     }
 }
@@ -63,14 +71,56 @@ impl Layout {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Template {
     source: String,
+    /// Keys of the calls of `.Label`.
+    pub(crate) label_keys: Vec<String>,
     /// True after the word `table`: the output has headings, and tabs separate its columns.
     pub(crate) is_table: bool,
 }
 
 impl Template {
+    /// Replaces each `.Label "KEY"` with a hidden field.
+    fn new(source: &str, is_table: bool) -> Self {
+        let call = pattern(r#"\$?\.Label\s+(?:"([^"\\]*)"|`([^`"\\]*)`)"#);
+        let mut label_keys = Vec::new();
+
+        let source = pattern(r"(?s)\{\{.*?\}\}").replace_all(source, |action: &Captures<'_>| {
+            let replaced = call.replace_all(&action[0], |found: &Captures<'_>| {
+                let key = found.get(1).or(found.get(2)).map_or("", |key| key.as_str());
+                label_keys.push(key.to_owned());
+                format!(r#"(index $ "{LABEL_FIELD}{key}")"#)
+            });
+            replaced.into_owned()
+        });
+        Self { source: source.into_owned(), label_keys, is_table }
+    }
+
+    /// Returns whether the template names the field with all labels.
+    pub(crate) fn names_all_labels(&self) -> bool {
+        pattern(r#"\.Labels\b|"Labels""#).is_match(&self.source)
+    }
+
+    /// Returns whether the template takes the row as a whole, as `{{json .}}` does.
+    pub(crate) fn takes_whole_row(&self) -> bool {
+        pattern(r"\{\{(?:[^}]*[\s(])?[.$]\s*(?:[|)]|-?\}\})").is_match(&self.source)
+    }
+
+    /// Adds the values for `.Label` to a row.
+    pub(crate) fn with_labels(&self, mut row: Fields, value: impl Fn(&str) -> String) -> Fields {
+        row.extend(self.label_keys.iter().map(|key| (format!("{LABEL_FIELD}{key}"), value(key))));
+        row
+    }
+
     /// Returns the line of the headings. An error names the valid fields, also for a list without rows.
     pub(crate) fn heading(&self, headings: &Fields) -> Result<String, String> {
-        match self.compile(true).and_then(|template| template.execute_to_string(&headings.to_value())) {
+        if !self.label_keys.is_empty() && !headings.contains_key(LABELS) {
+            return Err(format!("this list has no field .Label: use {}", field_list(headings)));
+        }
+
+        // As in Docker, the last part of a label's key is its heading.
+        let of_label = |key: &str| key.rsplit('.').next().unwrap_or(key).replace(['-', '_'], " ").to_uppercase();
+        let row = self.with_labels(headings.clone(), of_label).to_value();
+
+        match self.compile(true).and_then(|template| template.execute_to_string(&row)) {
             Err(error @ TemplateError::MissingKey { .. }) => Err(explain(&error, headings)),
             // A call such as `slice .ID 0 4` can fit each row, but not the heading.
             line => Ok(line.unwrap_or_default()),
@@ -79,7 +129,7 @@ impl Template {
 
     /// Returns a line for each row.
     pub(crate) fn lines(&self, rows: &[Fields]) -> Result<Vec<String>, String> {
-        let template = self.compile(false).map_err(|error| error.to_string())?;
+        let template = self.compile(false).map_err(|error| with_cure(&error))?;
         let line = |row: &Fields| template.execute_to_string(&row.to_value()).map_err(|error| explain(&error, row));
         rows.iter().map(line).collect()
     }
@@ -95,16 +145,44 @@ impl Template {
     }
 }
 
+fn pattern(text: &str) -> Regex {
+    Regex::new(text).expect("the patterns are constants, and tests use each of them")
+}
+
 fn explain(error: &TemplateError, fields: &Fields) -> String {
     match error {
+        TemplateError::MissingKey { key } if key == "Label" && fields.contains_key(LABELS) => {
+            r#".Label needs a key in double quotes: write {{.Label "KEY"}}"#.to_owned()
+        }
+        TemplateError::MissingKey { key } if ONLY_IN_DOCKER.contains(&key.as_str()) => {
+            format!("only Docker knows .{key}: run docker ps on each host, or use {}", field_list(fields))
+        }
         TemplateError::MissingKey { key } => format!("unknown field .{key}: use {}", field_list(fields)),
-        other => other.to_string(),
+        other => with_cure(other),
     }
+}
+
+/// Adds a cure to an error of the library.
+fn with_cure(error: &TemplateError) -> String {
+    let functions = FUNCTIONS.map(|(name, _)| name).join(", ");
+    let cure = match error {
+        TemplateError::UndefinedFunction(_) => {
+            format!("begin a field with a dot, as in {{{{.Name}}}}, or use {functions} or a function of Go")
+        }
+        TemplateError::Parse { .. } | TemplateError::Lex { .. } => format!(
+            "write a field as {{{{.Name}}}}, close each if with {{{{end}}}}, and put the template in single quotes; \
+             the functions are {functions} and those of Go"
+        ),
+        _ => r#"each field is a plain text: write {{.Name}}, {{truncate .Name 5}} or {{.Label "KEY"}}"#.to_owned(),
+    };
+    format!("{error}; {cure}")
 }
 
 /// Returns the names of the fields, as a template writes them.
 pub(super) fn field_list(fields: &Fields) -> String {
-    Vec::from_iter(fields.keys().map(|name| format!(".{name}"))).join(", ")
+    let names = fields.keys().filter(|name| !name.starts_with(LABEL_FIELD)).map(|name| format!(".{name}"));
+    let label = fields.contains_key(LABELS).then(|| r#".Label "KEY""#.to_owned());
+    Vec::from_iter(names.chain(label)).join(", ")
 }
 
 /// Returns the first argument of a function.
@@ -115,7 +193,10 @@ fn text(values: &[Value]) -> Result<String, TemplateError> {
 /// Encodes a field, or the whole row.
 fn json(values: &[Value]) -> Result<String, TemplateError> {
     let encoded = match values {
-        [Value::Map(row)] => serde_json::Value::from_iter(row.iter().map(|(name, value)| (&**name, value.to_string()))),
+        [Value::Map(row)] => {
+            let fields = row.iter().filter(|(name, _)| !name.starts_with(LABEL_FIELD));
+            serde_json::Value::from_iter(fields.map(|(name, value)| (&**name, value.to_string())))
+        }
         _ => text(values)?.into(),
     };
     Ok(encoded.to_string())
@@ -159,8 +240,40 @@ mod tests {
 
     #[test]
     fn an_unknown_field_is_an_error_that_lists_the_fields() {
-        let expected = "unknown field .Size: use .Image, .Names";
-        assert_eq!(template("{{.Size}}").heading(&row("", "")).unwrap_err(), expected);
-        assert_eq!(template("{{if .Image}}{{.Size}}{{end}}").lines(&[row("a", "b")]).unwrap_err(), expected);
+        let expected = "unknown field .Colour: use .Image, .Names";
+        assert_eq!(template("{{.Colour}}").heading(&row("", "")).unwrap_err(), expected);
+        assert_eq!(template("{{if .Image}}{{.Colour}}{{end}}").lines(&[row("a", "b")]).unwrap_err(), expected);
+    }
+
+    #[test]
+    fn a_template_reads_single_labels() {
+        let template = template(r#"table {{.Label "a.my-key"}} {{upper (.Label `b`)}} .Label "c" {{json .}}"#);
+        let fields = Fields::from([(LABELS.into(), "all".into())]);
+        assert_eq!(template.label_keys, ["a.my-key", "b"]);
+
+        let lines = template.lines(&[template.with_labels(fields.clone(), str::to_owned)]).unwrap();
+        assert_eq!(lines, [r#"a.my-key B .Label "c" {"Labels":"all"}"#]);
+        assert!(template.heading(&fields).unwrap().starts_with("MY KEY B "));
+        assert!(template.heading(&row("", "")).unwrap_err().starts_with("this list has no field .Label"));
+    }
+
+    #[test]
+    fn a_template_tells_whether_it_prints_all_labels() {
+        for (text, expected) in [
+            ("{{.Labels}}", [true, false]),
+            ("{{json .}}", [false, true]),
+            ("{{ . | json }}", [false, true]),
+            (r#"{{.Names}}. {{.Label "a"}}"#, [false, false]),
+        ] {
+            assert_eq!([template(text).names_all_labels(), template(text).takes_whole_row()], expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn an_error_of_the_library_gets_a_cure() {
+        for text in ["{{.Names", "{{Names}}", "{{.Names .Image}}", "{{.Label .Names}}"] {
+            let error = Layout::parse(text).and_then(|_| template(text).lines(&[row("a", "b")])).unwrap_err();
+            assert!(error.contains("{{.Name}}"), "{text}: {error}");
+        }
     }
 }

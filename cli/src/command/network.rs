@@ -10,7 +10,7 @@ use pontoon_proto::value;
 use super::policy::EGRESS_RULES;
 use super::repeat::Creation;
 use super::{each, line};
-use crate::args::{CreateArgs, LabelChange, ListOptions, NetworkCommand, Pair, SetArgs, label_facts, lists, map};
+use crate::args::{CreateArgs, LabelChange, ListOptions, NetworkCommand, Pair, SetArgs, lists, map};
 use crate::failure::Failure;
 use crate::output::Output;
 use crate::render;
@@ -126,10 +126,7 @@ async fn list(options: &ListOptions, read: ReadOptions, session: &Session, outpu
     let mut answer = session.call(Kind::READ, "listing networks", session.networks().list_networks(request)).await?;
 
     output.freshness(answer.freshness.as_ref());
-    output.select(lists::NETWORKS.sieve(options), &mut answer.networks, |view| {
-        let Some(Network { id, name, labels, .. }) = &view.network else { return Vec::new() };
-        [vec![("id", id.to_string()), ("name", name.clone())], label_facts(labels)].concat()
-    });
+    output.select(lists::NETWORKS.sieve(options), &mut answer.networks, render::network::facts);
     output.list(options, &answer, || render::network::list(&answer.networks, Timestamp::now()))
 }
 

@@ -1,6 +1,6 @@
 //! The forms of a list: its table, its names for `--quiet`, and its rows in a template.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use pontoon_proto::one_line;
 
@@ -13,6 +13,8 @@ pub(crate) struct Listing {
     schema: Schema,
     /// Cells of the schema's columns, and then of its extras.
     rows: Vec<Vec<String>>,
+    /// Labels of each row. Empty for a list without labels.
+    labels: Vec<BTreeMap<String, String>>,
     /// Lines of `--quiet`.
     names: Vec<String>,
     /// Text for people, if that is not the table of the rows.
@@ -25,12 +27,23 @@ impl Listing {
         rows: impl IntoIterator<Item = R>,
         names: impl IntoIterator<Item = String>,
     ) -> Self {
-        Self { schema, rows: rows.into_iter().map(Into::into).collect(), names: Vec::from_iter(names), text: None }
+        Self {
+            schema,
+            rows: rows.into_iter().map(Into::into).collect(),
+            labels: Vec::new(),
+            names: Vec::from_iter(names),
+            text: None,
+        }
     }
 
     /// Replaces the text for people.
     pub(super) fn with_text(self, text: String) -> Self {
         Self { text: Some(text), ..self }
+    }
+
+    /// Adds the labels of each row.
+    pub(super) fn with_labels(self, labels: impl IntoIterator<Item = BTreeMap<String, String>>) -> Self {
+        Self { labels: Vec::from_iter(labels), ..self }
     }
 
     /// Keeps each name once, in a list whose rows share names.
@@ -57,7 +70,10 @@ impl Listing {
     pub(crate) fn formatted(&self, template: &Template, has_heading: bool) -> Result<String, String> {
         // A script tests for an empty value. A tab in a value would begin a column.
         let value = |cell: &String| if cell == NONE { String::new() } else { one_line(cell) };
-        let rows = Vec::from_iter(self.rows.iter().map(|row| self.schema.fields(row.iter().map(value))));
+        let rows = Vec::from_iter(self.rows.iter().enumerate().map(|(index, row)| {
+            let label = |key: &str| Some(one_line(self.labels.get(index)?.get(key)?));
+            template.with_labels(self.schema.fields(row.iter().map(value)), |key| label(key).unwrap_or_default())
+        }));
 
         let heading = template.heading(&self.schema.headings())?;
         let lines = template.lines(&rows)?;

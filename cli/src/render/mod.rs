@@ -158,6 +158,16 @@ fn labels(labels: &BTreeMap<String, String>) -> String {
     list(&pairs)
 }
 
+/// Joins labels as Docker's field `.Labels` does.
+fn docker_labels(labels: &BTreeMap<String, String>) -> String {
+    Vec::from_iter(labels.iter().map(|(key, value)| format!("{key}={value}"))).join(",")
+}
+
+/// Formats a time as Docker's field `.CreatedAt` does, in UTC.
+fn docker_time(ms: u64) -> String {
+    time(ms).replace('T', " ").replace('Z', " +0000 UTC")
+}
+
 /// Returns NAME for each object, or NAME.NETWORK if several objects have the name. `parts` returns name and network.
 fn unique_names<T>(objects: &[T], parts: fn(&T) -> (&str, &str)) -> Vec<String> {
     let mut counts = BTreeMap::<&str, usize>::new();

@@ -4,22 +4,43 @@ use jiff::Timestamp;
 use pontoon_proto::v1::{DataPath, InspectNetworkResponse, Lease, Network, NetworkView, Subnet};
 use pontoon_proto::{ShortName, one_line};
 
-use super::{Listing, ago, block, endpoint, labels, list as join, or_none, quoted, section, since, table};
-use crate::args::lists;
+use super::{
+    Listing, ago, block, docker_labels, docker_time, endpoint, labels, list as join, or_none, quoted, section, since,
+    table,
+};
+use crate::args::{Facts, label_facts, lists};
 
 /// Label of a network with the mode of its policy.
 pub(crate) const POLICY_LABEL: &str = "pontoon.policy";
 /// Label of a network with the mode of its egress rules.
 pub(crate) const EGRESS_LABEL: &str = "pontoon.egress";
 
+/// Driver of each network in Docker.
+const DRIVER: &str = "pontoon";
+/// Scope of each network in Docker: an engine has its own copy of the network.
+const SCOPE: &str = "local";
+
+/// Returns the values for `--filter`.
+pub(crate) fn facts(view: &NetworkView) -> Facts {
+    let Some(Network { id, name, labels, .. }) = &view.network else { return Vec::new() };
+    let dangling = if view.endpoints == 0 { ["true", "1"] } else { ["false", "0"] };
+
+    let mut facts = label_facts(labels);
+    facts.extend([("id", id.to_string()), ("name", name.clone())]);
+    facts
+        .extend([("driver", DRIVER), ("scope", SCOPE), ("type", "custom")].map(|(key, value)| (key, value.to_owned())));
+    facts.extend(dangling.map(|value| ("dangling", value.to_owned())));
+    facts
+}
+
 /// Formats all networks.
 pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> Listing {
     let rows = networks.iter().map(|view| {
         let network = view.network.clone().unwrap_or_default();
         let encrypted = network.encryption().to_owned();
-        let Network { id, name, vni, subnets, mtu, internal, created_ms, .. } = network;
+        let Network { id, name, vni, subnets, mtu, internal, created_ms, labels, .. } = network;
         let subnets: Vec<_> = subnets.into_iter().map(|subnet| subnet.cidr).collect();
-        let internal = if internal { "yes" } else { "no" }.to_owned();
+        let has_ipv6 = subnets.iter().any(|subnet| subnet.contains(':'));
         let containers = view.endpoints.to_string();
         let created = ago(created_ms, now);
         [
@@ -28,13 +49,20 @@ pub(crate) fn list(networks: &[NetworkView], now: Timestamp) -> Listing {
             vni.to_string(),
             join(&subnets),
             mtu.to_string(),
-            internal,
+            if internal { "yes" } else { "no" }.to_owned(),
             encrypted,
             containers,
             created,
+            DRIVER.to_owned(),
+            SCOPE.to_owned(),
+            internal.to_string(),
+            has_ipv6.to_string(),
+            docker_labels(&labels),
+            docker_time(created_ms),
         ]
     });
     Listing::new(lists::NETWORKS, rows, networks.iter().filter_map(|view| Some(view.network.as_ref()?.name.clone())))
+        .with_labels(networks.iter().map(|view| view.network.clone().unwrap_or_default().labels))
 }
 
 /// Formats a network with its containers on all hosts and its reserved addresses.

@@ -8,7 +8,7 @@ use pontoon_proto::v1::{BackendState, ContainerDescription, Health, LeaseState, 
 use serde::Serialize;
 
 use super::service::port_ranges;
-use super::{Listing, NONE, ago, container, list, or_none, quoted, time};
+use super::{Listing, NONE, ago, container, docker_labels, docker_time, list, or_none, quoted};
 use crate::args::{Facts, label_facts, lists};
 
 /// Containers of all hosts.
@@ -37,15 +37,15 @@ pub(crate) struct Container {
     created_ms: u64,
     /// Ports of `-p`, and then the published ports of the container's services.
     ports: Vec<String>,
-    /// Labels that the filters name.
+    /// The other facts from the container's host, with the labels that the filters and the template name.
     #[serde(skip)]
-    labels: BTreeMap<String, String>,
+    described: ContainerDescription,
 }
 
 impl Container {
     /// Returns a container without its networks and services.
     fn new(view: &LeaseView, state: String, described: ContainerDescription) -> Self {
-        let ContainerDescription { id, image, created_ms, ports, labels, .. } = described;
+        let ContainerDescription { id, image, created_ms, ports, .. } = described.clone();
         let lease = view.lease.clone().unwrap_or_default();
 
         Self {
@@ -59,43 +59,66 @@ impl Container {
             image,
             created_ms: if created_ms == 0 { lease.since_ms } else { created_ms },
             ports,
-            labels,
+            described,
+        }
+    }
+
+    /// Returns Pontoon's state without the health.
+    fn bare_state(&self) -> &str {
+        self.state.split(" (").next().unwrap_or_default()
+    }
+
+    /// Returns Docker's word for the state. Without Docker's answer, the word follows from Pontoon's state.
+    fn docker_state(&self) -> &str {
+        match self.bare_state() {
+            _ if !self.described.state.is_empty() => &self.described.state,
+            "pending" => "created",
+            "active" | "waiting" => "running",
+            "stopped" => "exited",
+            _ => "unknown",
+        }
+    }
+
+    /// Returns Docker's status. Without Docker's answer, the status lacks the duration and the exit code.
+    fn docker_status(&self) -> String {
+        match (self.docker_state(), self.health.as_str()) {
+            _ if !self.described.status.is_empty() => self.described.status.clone(),
+            ("running", "starting") => "Up (health: starting)".to_owned(),
+            ("running", health @ ("healthy" | "unhealthy")) => format!("Up ({health})"),
+            ("running", _) => "Up".to_owned(),
+            ("created", _) => "Created".to_owned(),
+            ("exited", _) => "Exited".to_owned(),
+            _ => format!("Unknown ({})", self.state),
         }
     }
 
     /// Returns the values for `--filter`.
     pub(crate) fn facts(&self) -> Facts {
-        let state = self.state.split(" (").next().unwrap_or_default();
-        let status = match state {
-            "pending" => "created",
-            "active" | "waiting" => "running",
-            "stopped" => "exited",
-            _ => "",
-        };
+        let ContainerDescription { labels, status, image_id, exposed_ports, .. } = &self.described;
+        let exit_code = status.strip_prefix("Exited (").and_then(|rest| rest.split(')').next());
 
-        let mut facts = label_facts(&self.labels);
+        let mut facts = label_facts(labels);
         facts.extend([
+            ("ancestor", self.image.clone()),
+            ("ancestor", image_id.clone()),
             ("health", self.health.clone()),
             ("id", self.id.clone()),
-            ("id", container(&self.id)),
+            ("image", self.image.clone()),
             ("name", self.name.clone()),
             ("node", self.node.clone()),
-            ("state", state.replace(' ', "-")),
-            ("status", status.to_owned()),
+            ("state", self.bare_state().replace(' ', "-")),
+            ("status", self.docker_state().to_owned()),
         ]);
+        facts.extend(exit_code.map(|code| ("exited", code.to_owned())));
         facts.extend(self.networks.keys().map(|name| ("network", name.clone())));
         facts.extend(self.services.iter().map(|service| ("service", service.name.clone())));
-
-        // An image without a tag stands for each tag. A colon before a slash belongs to the port of a registry.
-        let untagged = self.image.rsplit_once(':').filter(|(_, tag)| !tag.contains('/')).map(|(name, _)| name);
-        for image in untagged.into_iter().chain([self.image.as_str()]) {
-            facts.extend(["image", "ancestor"].map(|key| (key, image.to_owned())));
-        }
+        facts.extend(exposed_ports.iter().map(|port| ("expose", port.clone())));
+        facts.extend(self.ports.iter().filter_map(|mapping| mapping_facts(mapping)).flatten());
         facts
     }
 
     /// Returns the cells for [`lists::CONTAINERS`].
-    fn cells(&self, now: Timestamp) -> Vec<String> {
+    fn cells(&self, now: Timestamp, has_whole_id: bool) -> Vec<String> {
         let Self { name, node, state, networks, health, services, id, image, created_ms, ports, .. } = self;
         let names: Vec<String> = networks.keys().map(|name| quoted(name)).collect();
         let addresses: Vec<String> = networks.values().flatten().cloned().collect();
@@ -105,9 +128,22 @@ impl Container {
 
         let place = [name.clone(), node.clone(), state.clone(), list(&names), list(&addresses)];
         let details = [health, list(&services), or_none(image), age.clone(), list(ports)];
-        let extras = [container(id), name.clone(), state.clone(), time(*created_ms), age];
-        [place, details, extras].concat()
+        let id = if has_whole_id { id.clone() } else { container(id) };
+        let extras = [id, name.clone(), self.docker_status(), docker_time(*created_ms), age];
+        let labels = docker_labels(&self.described.labels);
+        let more = [self.docker_state().to_owned(), state.clone(), names.join(","), labels];
+        place.into_iter().chain(details).chain(extras).chain(more).collect()
     }
+}
+
+/// Returns the facts for both sides of `0.0.0.0:8080->80/tcp`, or of a service's `443:8443/tcp`.
+fn mapping_facts(mapping: &str) -> Option<Facts> {
+    let (ports, protocol) = mapping.rsplit_once('/')?;
+    let ports = ports.replace("->", ":");
+
+    // The address, if there is one, comes first.
+    let sides = ["expose", "publish"].into_iter().zip(ports.rsplit(':'));
+    Some(sides.map(|(key, numbers)| (key, format!("{numbers}/{protocol}"))).collect())
 }
 
 /// A service that selects a container.
@@ -167,10 +203,12 @@ fn health(view: &LeaseView) -> String {
     }
 }
 
-/// Returns a lease without the health `starting` that each container has until its engine has described it.
+/// Returns a lease without the health that no check has found. The cluster counts each container as `starting` until its
+/// engine has described it, and a paused container as `unhealthy`.
 fn without_assumed_health(view: &LeaseView, described: &ContainerDescription) -> LeaseView {
     let is_running = view.lease.iter().any(|lease| lease.state() == LeaseState::Active);
-    let is_assumed = view.health() == Health::Starting && (!is_running || described.lacks_health_check);
+    let is_new = view.health() == Health::Starting && (!is_running || described.lacks_health_check);
+    let is_assumed = is_new || described.state == "paused";
 
     LeaseView { health: if is_assumed { Health::Unspecified.into() } else { view.health }, ..view.clone() }
 }
@@ -212,9 +250,10 @@ impl Listed {
     }
 
     /// Formats the containers.
-    pub(crate) fn listing(&self, now: Timestamp) -> Listing {
-        let rows = self.containers.iter().map(|container| container.cells(now));
+    pub(crate) fn listing(&self, now: Timestamp, has_whole_ids: bool) -> Listing {
+        let rows = self.containers.iter().map(|container| container.cells(now, has_whole_ids));
         Listing::new(lists::CONTAINERS, rows, self.containers.iter().map(|container| container.name.clone()))
+            .with_labels(self.containers.iter().map(|container| container.described.labels.clone()))
     }
 }
 
@@ -261,7 +300,7 @@ old    h1     stopped            edge            10.0.0.3             -         
 web    h1     active (healthy)   edge, \"edge \"   10.0.0.2, 10.0.1.2   healthy   api, shop (drained)   nginx   1 minute ago   0.0.0.0:8080->80/tcp
 ";
         let now = Timestamp::from_second(61).unwrap();
-        assert_eq!(Listed::of(&leases, &services, &described, true).listing(now).text(), expected);
+        assert_eq!(Listed::of(&leases, &services, &described, true).listing(now, false).text(), expected);
         assert_eq!(Listed::of(&leases, &[], &[], false).containers.len(), 1);
         assert_eq!(health(&LeaseView { node_down: true, ..leases[0].clone() }), "unknown");
     }
@@ -279,6 +318,31 @@ web    h1     active (healthy)   edge, \"edge \"   10.0.0.2, 10.0.1.2   healthy 
 
             let listed = Listed::of(&[view], &[], &[described], false);
             assert_eq!([&listed.containers[0].state, &listed.containers[0].health], expected);
+        }
+    }
+
+    #[test]
+    fn state_and_status_have_the_words_of_docker() {
+        for (state, health, in_docker, expected) in [
+            (LeaseState::Active, Health::Healthy, ["", ""], ["running", "Up (healthy)", "healthy"]),
+            (LeaseState::Kept, Health::Unspecified, ["", ""], ["exited", "Exited", "none"]),
+            (LeaseState::Active, Health::Unhealthy, ["paused", "Up (Paused)"], ["paused", "Up (Paused)", "none"]),
+        ] {
+            let lease = Some(Lease { state: state.into(), ..Lease::default() });
+            let view = LeaseView { lease, health: health.into(), ..LeaseView::default() };
+            let [state, status] = in_docker.map(str::to_owned);
+            let described = ContainerDescription { state, status, ..ContainerDescription::default() };
+
+            let row = Listed::of(&[view], &[], &[described], true).containers.remove(0);
+            assert_eq!([row.docker_state(), &row.docker_status(), &row.health], expected);
+        }
+    }
+
+    #[test]
+    fn a_mapping_exposes_its_target_and_publishes_its_port() {
+        for mapping in ["[::]:80-81->90-91/udp", "80-81:90-91/udp", "192.0.2.1:80-81:90-91/udp"] {
+            let expected = vec![("expose", "90-91/udp".to_owned()), ("publish", "80-81/udp".to_owned())];
+            assert_eq!(mapping_facts(mapping), Some(expected), "{mapping}");
         }
     }
 }

@@ -24,6 +24,8 @@ const ANSWER_TIMEOUT: Duration = Duration::from_secs(2);
 const OWN_LABELS: &str = "pontoon.";
 /// Labels of Compose, which `pontoon connections` shows to each role.
 const COMPOSE_LABELS: [&str; 2] = ["com.docker.compose.project", "com.docker.compose.service"];
+/// Key that stands for all labels.
+const ALL_LABELS: &str = "*";
 
 /// Container service of the admin API.
 #[derive(Debug)]
@@ -49,7 +51,8 @@ fn check_keys(keys: &[String], role: Role) -> Result<(), DaemonError> {
     let is_public = |key: &str| key.starts_with(OWN_LABELS) || COMPOSE_LABELS.contains(&key);
     let Some(key) = keys.iter().find(|key| role < Role::Admin && !is_public(key)) else { return Ok(()) };
 
-    let message = format!("only an admin may read the label {key:?}, because labels can hold secrets");
+    let subject = if key == ALL_LABELS { "all labels".to_owned() } else { format!("the label {key:?}") };
+    let message = format!("only an admin may read {subject}, because labels can hold secrets");
     let hint = format!("use a label {OWN_LABELS}*, {}", COMPOSE_LABELS.join(" or "));
     Err(DaemonError::new(ErrorKind::RoleTooLow, message, hint))
 }
@@ -105,11 +108,20 @@ pub(super) async fn of_own_host(
         let container = containers.entry(&endpoint.name).or_insert_with(|| {
             let summary = endpoint.container_id.as_ref().and_then(|id| in_docker.get(id));
             let mut container = describe(member, endpoint, summary);
-            container.labels.retain(|key, _| request.label_keys.contains(key));
+            container
+                .labels
+                .retain(|key, _| request.label_keys.iter().any(|wanted| wanted == key || wanted == ALL_LABELS));
             container
         });
 
-        container.ports.extend(v1::Endpoint::from(endpoint).ports.into_iter().filter(|_| endpoint.is_up()));
+        if endpoint.is_up() {
+            let v1::Endpoint { ports, service, .. } = endpoint.into();
+            container.ports.extend(ports);
+
+            let v1::Service { tcp_ports, udp_ports, .. } = service.unwrap_or_default();
+            let tcp = tcp_ports.iter().map(|port| format!("{port}/tcp"));
+            container.exposed_ports = tcp.chain(udp_ports.iter().map(|port| format!("{port}/udp"))).collect();
+        }
         container.ports.sort();
         container.ports.dedup();
     }
@@ -132,6 +144,9 @@ fn describe(member: &Member, endpoint: &Endpoint, summary: Option<&summaries::Su
         image: image.cloned().unwrap_or_default(),
         created_ms: summary.map_or(endpoint.created.0, summaries::Summary::created_ms),
         lacks_health_check: summary.is_some_and(summaries::Summary::lacks_health_check),
+        state: summary.map(|summary| summary.state.clone()).unwrap_or_default(),
+        status: summary.map(|summary| summary.status.clone()).unwrap_or_default(),
+        image_id: summary.map(|summary| summary.image_id.clone()).unwrap_or_default(),
         labels: labels.cloned().or_else(of_row).unwrap_or_default(),
         ..v1::ContainerDescription::default()
     }
@@ -148,5 +163,6 @@ mod tests {
 
         assert!(check_keys(&public, Role::Viewer).is_ok() && check_keys(&secret, Role::Admin).is_ok());
         assert!(check_keys(&secret, Role::Operator).unwrap_err().is(ErrorKind::RoleTooLow));
+        assert!(check_keys(&[ALL_LABELS.to_owned()], Role::Operator).unwrap_err().is(ErrorKind::RoleTooLow));
     }
 }

@@ -23,8 +23,13 @@ pub(crate) struct Summary {
     pub(crate) image: String,
     /// Creation time, in seconds since the Unix epoch.
     created: i64,
+    /// Id of the image, with its prefix `sha256:`.
+    #[serde(rename = "ImageID")]
+    pub(crate) image_id: String,
+    /// Word such as `running`.
+    pub(crate) state: String,
     /// Text such as `Up 3 minutes (healthy)`.
-    status: String,
+    pub(crate) status: String,
     #[serde(deserialize_with = "none_is_empty")]
     pub(crate) labels: Labels,
 }
