@@ -140,7 +140,9 @@ impl Cli {
     fn template_conflict(&self) -> Option<&'static str> {
         self.global.format.as_ref()?;
         match self.command.list_options() {
-            None => Some("only a list takes a template: use --format table, json or yaml"),
+            None => Some(
+                "only a list takes a template: use --format table, json or yaml, and pick a field of the JSON with jq",
+            ),
             Some(options) if options.quiet => Some("use either --quiet or a template of --format"),
             Some(_) if self.global.output != Format::Table => Some("use either --output or a template of --format"),
             Some(_) => None,

@@ -8,14 +8,18 @@ use pontoon_proto::value::keyword;
 use regex_lite::{Captures, Regex};
 
 /// A function of templates.
-type Function = fn(&[Value]) -> Result<String, TemplateError>;
+type Function = fn(&[Value]) -> Result<Value, TemplateError>;
 
-/// Docker's functions that apply to texts. Go's own functions, such as `printf`, come with the library.
-const FUNCTIONS: [(&str, Function); 4] = [
+/// Docker's functions. Go's own functions, such as `printf`, come with the library.
+const FUNCTIONS: [(&str, Function); 8] = [
+    ("join", join),
     ("json", json),
-    ("lower", |values| Ok(text(values)?.to_lowercase())),
-    ("upper", |values| Ok(text(values)?.to_uppercase())),
+    ("lower", |values| Ok(text(values)?.to_lowercase().into())),
+    ("pad", pad),
+    ("split", split),
+    ("title", title),
     ("truncate", truncate),
+    ("upper", |values| Ok(text(values)?.to_uppercase().into())),
 ];
 
 /// Start of the hidden field that holds the value of one label. The library has no methods such as `.Label`.
@@ -138,8 +142,8 @@ impl Template {
     fn compile(&self, for_headings: bool) -> Result<gotmpl::Template, TemplateError> {
         let mut template = gotmpl::Template::new("format").missing_key(MissingKey::Error);
         for (name, function) in FUNCTIONS {
-            let function: Function = if for_headings { text } else { function };
-            template = template.func(name, move |values| function(values).map(Value::from));
+            let function: Function = if for_headings { unchanged } else { function };
+            template = template.func(name, function);
         }
         template.parse(&self.source)
     }
@@ -190,22 +194,65 @@ fn text(values: &[Value]) -> Result<String, TemplateError> {
     values.first().map(ToString::to_string).ok_or_else(|| TemplateError::Exec("a function lacks its text".to_owned()))
 }
 
-/// Encodes a field, or the whole row.
-fn json(values: &[Value]) -> Result<String, TemplateError> {
+/// Returns an argument that counts characters. `usage`: the form of the call.
+fn count(values: &[Value], index: usize, usage: &str) -> Result<usize, TemplateError> {
+    let count = values.get(index).and_then(Value::as_int).and_then(|count| u16::try_from(count).ok());
+    count.map(usize::from).ok_or_else(|| misuse(usage))
+}
+
+fn misuse(usage: &str) -> TemplateError {
+    TemplateError::Exec(format!("use {usage}"))
+}
+
+fn unchanged(values: &[Value]) -> Result<Value, TemplateError> {
+    text(values).map(Value::from)
+}
+
+/// Encodes a field, a list, or the whole row.
+fn json(values: &[Value]) -> Result<Value, TemplateError> {
     let encoded = match values {
         [Value::Map(row)] => {
             let fields = row.iter().filter(|(name, _)| !name.starts_with(LABEL_FIELD));
             serde_json::Value::from_iter(fields.map(|(name, value)| (&**name, value.to_string())))
         }
+        [Value::List(items)] => items.iter().map(ToString::to_string).collect(),
         _ => text(values)?.into(),
     };
-    Ok(encoded.to_string())
+    Ok(encoded.to_string().into())
 }
 
-fn truncate(values: &[Value]) -> Result<String, TemplateError> {
-    let length = values.get(1).and_then(Value::as_int).and_then(|length| usize::try_from(length).ok());
-    let length = length.ok_or_else(|| TemplateError::Exec("use truncate .FIELD LENGTH".to_owned()))?;
-    Ok(text(values)?.chars().take(length).collect())
+fn truncate(values: &[Value]) -> Result<Value, TemplateError> {
+    let length = count(values, 1, "truncate .FIELD LENGTH")?;
+    Ok(String::from_iter(text(values)?.chars().take(length)).into())
+}
+
+fn split(values: &[Value]) -> Result<Value, TemplateError> {
+    let [Value::String(whole), Value::String(separator)] = values else { return Err(misuse(r#"split .FIELD ",""#)) };
+    Ok(Value::List(whole.split(&**separator).map(|part| part.to_owned().into()).collect()))
+}
+
+fn join(values: &[Value]) -> Result<Value, TemplateError> {
+    let [Value::List(items), Value::String(separator)] = values else {
+        return Err(misuse(r#"join (split .FIELD ",") " ""#));
+    };
+    Ok(Vec::from_iter(items.iter().map(ToString::to_string)).join(separator).into())
+}
+
+/// Puts blanks around a text, unless the text is empty.
+fn pad(values: &[Value]) -> Result<Value, TemplateError> {
+    let usage = "pad .FIELD BEFORE AFTER";
+    let before = " ".repeat(count(values, 1, usage)?);
+    let after = " ".repeat(count(values, 2, usage)?);
+
+    let text = text(values)?;
+    Ok(if text.is_empty() { text } else { format!("{before}{text}{after}") }.into())
+}
+
+/// Begins each word with a capital letter.
+fn title(values: &[Value]) -> Result<Value, TemplateError> {
+    let text = text(values)?;
+    let capitalised = pattern(r"\b[a-z]").replace_all(&text, |first: &Captures<'_>| first[0].to_uppercase());
+    Ok(capitalised.into_owned().into())
 }
 
 #[cfg(test)]
@@ -229,6 +276,9 @@ mod tests {
             (r"table {{upper .Names}}\t{{truncate .Image 2}}", "WEB\tng"),
             ("{{json .}}", r#"{"Image":"nginx","Names":"web"}"#),
             ("{{json .Names}}", r#""web""#),
+            (r#"{{index (split .Image "i") 0}} {{join (split .Image "n") "-"}}"#, "ng -gi-x"),
+            (r#"{{json (split .Image "i")}}"#, r#"["ng","nx"]"#),
+            ("{{pad (title .Names) 1 2}}", " Web  "),
             (r#"{{if eq .Image "nginx"}}{{printf "%-4s|" .Names}}{{end}}"#, "web |"),
         ] {
             assert_eq!(template(text).lines(&[row("web", "nginx")]), Ok(vec![line.to_owned()]), "{text}");

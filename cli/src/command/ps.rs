@@ -16,7 +16,7 @@ use crate::session::{Kind, MAX_ANSWER_BYTES, Session, Symbol};
 /// An older daemon knows no images, ids and labels of containers.
 const DESCRIPTIONS: Symbol = Symbol("ContainerService");
 /// Filters that need the answer of each container's host.
-const HOST_FILTERS: [&str; 8] = ["ancestor", "exited", "expose", "id", "image", LABEL, "publish", "status"];
+const HOST_FILTERS: [&str; 9] = ["ancestor", "exited", "expose", "health", "id", "image", LABEL, "publish", "status"];
 /// Key that asks the hosts for all labels.
 const ALL_LABELS: &str = "*";
 
@@ -29,7 +29,7 @@ pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Re
     let filters_need_hosts = filters.iter().any(|filter| HOST_FILTERS.contains(&filter.key.as_str()));
     session
         .require(&[
-            DESCRIPTIONS.needed_by("a filter by image, id, label, port or status", filters_need_hosts),
+            DESCRIPTIONS.needed_by("a filter by health, image, id, label, port or status", filters_need_hosts),
             DESCRIPTIONS.needed_by("a label in --format", !label_keys.is_empty()),
         ])
         .await?;
