@@ -2,12 +2,14 @@
 //!
 //! - `plan`: the hosts that trace, the probes, and the places that the probes must pass
 //! - `script`: the temporary tables that mark the probes
+//! - `legacy`: the rules of iptables-legacy that depend on the source
 //! - `log`: the kernel's messages of one namespace, summed up
 //! - `visits`: the rules that the probes have passed
 //! - `loss`: the place at which the probes end
 //! - `cause`: the setting that stops the probes there
 
 mod cause;
+mod legacy;
 mod log;
 mod loss;
 mod plan;
@@ -18,6 +20,8 @@ use std::net::SocketAddr;
 
 use pontoon_model::port::Protocol;
 
+#[doc(hidden)]
+pub use self::legacy::legacy_rules;
 pub use self::log::{Dropped, TraceLog, TraceMessage};
 pub(crate) use self::loss::{ALL_PORTS, checksum_offload_off, dropping_place};
 pub use self::loss::{Located, Loss, Traces, locate};

@@ -321,7 +321,10 @@ impl Reach<'_> {
             Outage::HostDown => Some(format!("start the host of {name}, or repair its link")),
             Outage::DaemonDown => Some(format!("start pontoond on {name} (systemctl status pontoond shows its state)")),
             Outage::DaemonHung => Some(format!("restart pontoond on {name}")),
-            Outage::PortBlocked => Some(format!("allow TCP port {} between the hosts", node.advertise.port())),
+            Outage::PortBlocked => Some(format!(
+                "allow TCP port {} between the hosts, or repair a line that loses packets",
+                node.advertise.port()
+            )),
             Outage::DataLost => has_leader.then(|| {
                 format!("run {} on that host", ShellCommand::new("pontoon join TOKEN").option("--replace", name))
             }),

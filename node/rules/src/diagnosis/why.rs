@@ -325,6 +325,8 @@ pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyRespons
     let all = walks.len();
     let failed = walks.iter().filter(|steps| has_level(steps, Level::Failure)).count();
 
+    let has_listener = walks.iter().flatten().any(packets::is_listening);
+
     // On a tie, a walk with a warning is worse, and then a walk with an untested step.
     let worst = walks.into_iter().min_by_key(|steps| {
         let first_failure = steps.iter().position(WalkStep::fails).unwrap_or(usize::MAX);
@@ -332,6 +334,10 @@ pub fn verdict(question: &Question, walks: Vec<Vec<WalkStep>>) -> v1::WhyRespons
     });
     let shared_name = worst.iter().flatten().find_map(|step| step.shared_name.clone());
     let mut steps: Vec<v1::WhyStep> = worst.into_iter().flatten().map(|step| step.message).collect();
+
+    if has_listener {
+        steps.iter_mut().for_each(packets::blame_odd_server);
+    }
 
     let mut warnings = Vec::new();
     match (shared_name, steps.last_mut()) {
@@ -354,12 +360,14 @@ fn summary(question: &Question, steps: &[v1::WhyStep], failed: usize, all: usize
     let to = question.target();
     let pairs = |count| if all > 1 { format!(" ({count} of {all} pairs of containers)") } else { String::new() };
     let first_with = |level| steps.iter().find(|step| step.level() == level);
+    // A measured loss also explains the warnings before it, such as a silent daemon.
+    let loss = steps.iter().find(|step| probes::has_loss(step));
 
     if let Some(failure) = first_with(Level::Failure) {
         format!("{from} to {to}{}: {}", pairs(failed), failure.evidence)
     } else if let Some(untested) = steps.last().filter(|last| last.level() == Level::Unspecified) {
         format!("{from} may reach {to}: {}", untested.evidence)
-    } else if let Some(warning) = first_with(Level::Warning) {
+    } else if let Some(warning) = loss.or_else(|| first_with(Level::Warning)) {
         format!("{from} reaches {to}, but {}", warning.evidence)
     } else {
         format!("{from} reaches {to}{}", pairs(all))

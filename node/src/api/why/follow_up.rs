@@ -24,6 +24,7 @@ impl Investigation {
 
         // Traces run at the same time. A question to the engines can change `self`, so the other questions run in turn.
         join_all(Vec::from_iter(steps.iter_mut().map(|step| self.trace(step)))).await;
+        join_all(Vec::from_iter(steps.iter_mut().map(|step| self.compare(step)))).await;
 
         for step in steps {
             match step.follow_up().cloned() {
@@ -61,6 +62,18 @@ impl Investigation {
             let located = locate::run(&self.daemon, &self.member, plan).await;
             step.locate(located);
         }
+    }
+
+    /// Repeats a failed call to the outside from several hosts, if the step asks for that.
+    async fn compare(&self, step: &mut WalkStep) {
+        let Some(comparison) = step.comparison() else { return };
+
+        let mut tests = Vec::new();
+        for (node, probe) in comparison.probes() {
+            tests.push(self.ask(node, v1::InquireRequest { probe: Some(probe), ..Default::default() }));
+        }
+        let answers = join_all(tests).await;
+        step.compare(&Vec::from_iter(answers.into_iter().map(|answer| answer.ok()?.probe)));
     }
 
     /// Tests the way from this host to the silent host of a step, if the step has one.

@@ -84,6 +84,7 @@ impl ResolverFiles {
     pub(crate) fn resolve(&self, name: &str) -> Resolution {
         let addresses = self.in_hosts(name);
         let mut found = Resolution { from_hosts: !addresses.is_empty(), addresses, ..Resolution::default() };
+        found.upstream.clone_from(&self.upstream);
         let end = Instant::now() + LOOKUP_TIMEOUT;
 
         for name in self.candidates(name) {
@@ -112,7 +113,6 @@ impl ResolverFiles {
                 Err(error) => {
                     if found.silent.is_empty() {
                         found.unanswered = query.name().to_string().trim_end_matches('.').to_owned();
-                        found.upstream.clone_from(&self.upstream);
                     }
                     found.silent.push(server.to_string());
                     if error.kind() == io::ErrorKind::ConnectionRefused {

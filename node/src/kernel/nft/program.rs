@@ -308,6 +308,13 @@ pub(crate) fn docker_nat() -> String {
     ["ip nat", "ip docker-bridges"].map(|table| listing("table", table, "-st")).concat()
 }
 
+/// Returns the rules of iptables-legacy in the calling thread's namespace. Empty: the program is not installed.
+pub(super) fn saved_legacy(is_ipv6: bool) -> String {
+    let program = if is_ipv6 { "ip6tables-legacy-save" } else { "iptables-legacy-save" };
+    let output = Command::new(program).output();
+    output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default()
+}
+
 /// Returns whether the calling thread's namespace has tables of iptables-legacy.
 pub(super) fn has_legacy() -> bool {
     let names = ["ip", "ip6"].map(|ip| std::fs::read_to_string(format!("/proc/thread-self/net/{ip}_tables_names")));

@@ -14,7 +14,7 @@ use pontoon_proto::v1::{NamespaceTrace, NotableRule, RuleDrop, RuleEffect, Sight
 use pontoon_proto::{ShellCommand, one_line};
 use pontoon_rules::dataplane::naming::KernelNames;
 use pontoon_rules::diagnosis::doctor::{Filters, HostFirewall};
-use pontoon_rules::diagnosis::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript};
+use pontoon_rules::diagnosis::trace::{Dropped, Headers, TraceLog, TraceMessage, TraceScript, legacy_rules};
 use pontoon_store::model::object::Family;
 use pontoon_store::model::object::Sandbox;
 use pontoon_store::model::port::{Port, Protocol};
@@ -220,6 +220,15 @@ impl Trace {
             "table" => program::listing(kind, name, "-ast"),
             _ => program::listing(kind, name, "-s"),
         });
+
+        let sightings = log.sightings();
+        let arrival = sightings.iter().find(|seen| !seen.reply && !seen.wrapped && seen.hook == "prerouting");
+        if matches!(self.site, Site::Host(_))
+            && program::has_legacy()
+            && let Some(source) = arrival.and_then(|seen| seen.source.parse().ok())
+        {
+            rules.extend(legacy_rules(&program::saved_legacy(self.is_ipv6), source));
+        }
 
         rules.truncate(MAX_ITEMS);
         rules

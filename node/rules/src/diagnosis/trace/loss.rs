@@ -175,6 +175,9 @@ fn by_rule(plan: &TracePlan, traces: &Traces, leg: &[Stage]) -> Option<Loss> {
             format!("change that rule, or {ALL_PORTS} before it; keep the change in the firewall's files"),
             &drop.wide_opening,
         )
+    } else if plan.is_for_everyone && drop.wide_opening.contains("port") {
+        // Only for an incoming request, the wide command names a port.
+        (format!("{}; the command opens the port to all clients", cure_of_drop(waypoint, drop)), &drop.wide_opening)
     } else {
         (cure_of_drop(waypoint, drop), &drop.opening)
     };

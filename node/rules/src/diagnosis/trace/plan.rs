@@ -90,6 +90,8 @@ pub struct TracePlan {
     pub(super) is_refused: bool,
     /// True if the probes call another daemon, at the address of its tunnels.
     pub(super) is_to_daemon: bool,
+    /// True if the sender stands in for all clients outside the cluster.
+    pub(crate) is_for_everyone: bool,
 }
 
 impl TracePlan {
@@ -108,7 +110,14 @@ impl TracePlan {
             ..TraceRequest::default()
         };
         let probe = ProbeQuestion { endpoint: client.endpoint(), ..probe };
-        Self { probes: [(client.node, probe)].into(), request, legs: vec![leg], is_refused: false, is_to_daemon: false }
+        Self {
+            probes: [(client.node, probe)].into(),
+            request,
+            legs: vec![leg],
+            is_refused: false,
+            is_to_daemon: false,
+            is_for_everyone: false,
+        }
     }
 
     /// Also follows the answers to datagrams, for a server whose answers are missing.
@@ -149,7 +158,14 @@ impl TracePlan {
         }
 
         let back = back(&there);
-        Some(Self { probes, request, legs: vec![there, back], is_refused: false, is_to_daemon: false })
+        Some(Self {
+            probes,
+            request,
+            legs: vec![there, back],
+            is_refused: false,
+            is_to_daemon: false,
+            is_for_everyone: false,
+        })
     }
 
     /// Returns the request for each node.

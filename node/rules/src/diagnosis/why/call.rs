@@ -3,6 +3,7 @@
 //! [`ClusterFacts::caller`] finds who sends the probes, [`ClusterFacts::callee`] finds the address, and [`ClusterFacts::call`]
 //! finds the published port, or the port of `docker run -p`, behind the address.
 
+mod comparison;
 mod forwarded;
 mod lookups;
 mod published;
@@ -14,12 +15,13 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::{Endpoint, Node, NodeState};
 use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
 
+pub use self::comparison::Comparison;
 use self::forwarded::Forwarded;
 pub use self::lookups::first_upstream;
 use self::published::Published;
 use super::probes::{self, Probing};
 use super::{
-    ClusterFacts, Confirmation, ContainerPair, End, EndAnswer, NoAnswer, Question, WalkStep, hosts, names,
+    ClusterFacts, Confirmation, ContainerPair, End, EndAnswer, FollowUp, NoAnswer, Question, WalkStep, hosts, names,
     until_failure,
 };
 use crate::cluster::hosts::Outage;
@@ -71,6 +73,10 @@ pub struct Call {
     without_route: Option<WalkStep>,
     /// Further test after a success.
     confirmation: Option<Confirmation>,
+    /// Further test after a failure.
+    comparison: Option<Comparison>,
+    /// True if the sender stands in for all clients outside the cluster.
+    is_from_outside: bool,
 }
 
 impl End {
@@ -158,7 +164,7 @@ impl ClusterFacts<'_> {
                     "use a name of pontoon node ls, or the address that the clients call",
                 ),
                 (CallSource::Container(client), Some(found)) if !self.is_cluster_name(name) => {
-                    names::unresolved(client, name, found)
+                    names::unresolved_outside(client, name, found)
                 }
                 _ => absent,
             });
@@ -166,7 +172,8 @@ impl ClusterFacts<'_> {
 
         let resolved = match (caller, found) {
             (CallSource::Container(client), Some(found)) if answer.is_some() => {
-                Some(names::resolved(client, name, &address.to_string(), found))
+                let blocked = names::blocked(client, name, address, found);
+                blocked.or_else(|| Some(names::resolved(client, name, &address.to_string(), found)))
             }
             _ => None,
         };
@@ -200,7 +207,8 @@ impl ClusterFacts<'_> {
         let is_from_outside = matches!(caller, CallSource::Outside);
         if address.is_loopback() && is_from_outside || address.is_unspecified() || address.is_multicast() {
             let evidence = format!("cannot test {address}, which is no address of another machine");
-            return Err(failure(StepKind::Name, evidence, "use the address of the server's host"));
+            let untestable = failure(StepKind::Name, evidence, "use the address of the server's host");
+            return Err(resolved.filter(WalkStep::fails).unwrap_or(untestable));
         }
 
         let host_port = owner.zip(question.port);
@@ -245,18 +253,18 @@ impl ClusterFacts<'_> {
         let without_route = self.without_route(caller, address);
         let unserved = host_port.filter(|_| published.is_none() && forwarded.is_none());
         let other_protocol = unserved.and_then(|(node, port)| self.for_other_protocol(question, node, address, port));
-        let is_to_host = owner.is_some();
-        let confirmation = self.confirmation(question, caller, &probing);
         Ok(Call {
+            confirmation: self.confirmation(question, caller, &probing),
+            comparison: self.comparison(question, caller, address).filter(|_| may_leave && owner.is_none()),
             known,
             probing,
             published,
             forwarded,
             other_protocol,
-            is_to_host,
+            is_to_host: owner.is_some(),
+            is_from_outside,
             doubt,
             without_route,
-            confirmation,
         })
     }
 
@@ -358,11 +366,19 @@ impl Call {
         steps.extend(self.forwarded.iter().flat_map(|forwarded| forwarded.steps(backends.first(), works)));
 
         steps.push(match result {
-            Ok(result) => self.probe_step(result),
+            Ok(result) => self.with_further_tests(self.probe_step(result), works),
             Err(silence) => hosts::silent(&self.probing.client.node_name, *silence, "cannot test the connection: "),
         });
         steps.extend(self.doubt.clone());
         until_failure(steps)
+    }
+
+    /// Prepares the trace and the comparison of the step of the probes.
+    fn with_further_tests(&self, mut step: WalkStep, works: bool) -> WalkStep {
+        if let Some(FollowUp::Trace(plan)) = step.follow_up.as_deref_mut() {
+            plan.is_for_everyone = self.is_from_outside;
+        }
+        WalkStep { comparison: self.comparison.clone().filter(|_| !works).map(Box::new), ..step }
     }
 
     fn probe_step(&self, result: &ProbeResult) -> WalkStep {
@@ -385,7 +401,10 @@ impl Call {
                 "nothing listens on this port of that host, or in a container on a bridge behind it; see pontoon \
                  publish ls and docker ps"
             }
-            "connection refused" if !self.is_to_host => "the machine answers, but no program listens on this port",
+            "connection refused" if !self.is_to_host => {
+                "the machine answers, but no program listens on this port: check the port's number, and that the \
+                 server runs and listens on more than 127.0.0.1"
+            }
             _ => "the server is down, or a firewall on the way refuses the packets",
         };
 

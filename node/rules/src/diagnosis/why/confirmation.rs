@@ -51,7 +51,9 @@ impl Confirmation {
 
     /// Returns the trace that follows the packets.
     pub fn plan(&self) -> TracePlan {
-        self.probing.plan(&ProbeResult::default())
+        let mut plan = self.probing.plan(&ProbeResult::default());
+        plan.is_for_everyone = self.ends == Ends::Inbound;
+        plan
     }
 
     /// Returns the node that sends the packets, and its request.

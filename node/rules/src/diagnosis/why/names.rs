@@ -20,6 +20,10 @@ pub(super) const DNS_PORT: Port = Port { number: 53, protocol: Protocol::Udp };
 pub(super) const RESOLVER_CURE: &str = "leave /etc/resolv.conf to Docker: remove its volume, or the program that writes it, and \
                              create the container again; dns: in the compose file sets your own servers";
 
+/// Names that Docker Desktop and podman give to the container's host.
+pub(super) const HOST_NAMES: [&str; 3] =
+    ["host.docker.internal", "gateway.docker.internal", "host.containers.internal"];
+
 /// Cure for a silent name server in a container of podman or CNI.
 const SILENT_CURE: &str = "repair that name server, or create the container again with another one";
 
@@ -168,6 +172,58 @@ pub(super) fn unresolved(client: &End, name: &str, found: &Resolution) -> WalkSt
         failure(format!("the name server {silent} of {client} does not answer for {name}"), &cure)
     };
     step.followed_by(probing.trace(&ProbeResult::default()))
+}
+
+/// Returns the step for an outside name without an address.
+pub(super) fn unresolved_outside(client: &End, name: &str, found: &Resolution) -> WalkStep {
+    let evidence = format!("the resolver of {client} has no address for {name}");
+
+    if HOST_NAMES.contains(&name) {
+        let cure = format!(
+            "create the container again with --add-host {name}:host-gateway, or with extra_hosts: \
+             [\"{name}:host-gateway\"] in its compose file; the host's server must listen on more than 127.0.0.1"
+        );
+        return failure(format!("{evidence}: Docker on Linux defines that name only on request"), &cure);
+    }
+    if !found.silent.is_empty() || found.server.is_empty() {
+        return unresolved(client, name, found);
+    }
+
+    let unseen = if name.rsplit('.').next() == Some("local") { "mDNS" } else { "the host's /etc/hosts" };
+    let cure = format!(
+        "check the spelling; for a private name, give the container a name server that knows it with dns:, or the \
+         address with extra_hosts, because a container does not see the names of {unseen}"
+    );
+    failure(format!("{evidence}: {} gives none", answering_server(found)), &cure)
+}
+
+/// Describes the name server that has given an answer.
+fn answering_server(found: &Resolution) -> String {
+    match found.upstream.as_str() {
+        _ if found.server.parse() != Ok(RESOLVER) => format!("the name server {}", found.server),
+        "" => "the name server behind Docker's resolver".to_owned(),
+        upstream => format!("the name server {}", upstream.replace(", ", " or ")),
+    }
+}
+
+/// Returns the step for an outside name whose address leads to no other machine.
+pub(super) fn blocked(client: &End, name: &str, address: IpAddr, found: &Resolution) -> Option<WalkStep> {
+    let is_own_name = !name.contains('.') || name.split('.').any(|label| label == "localhost");
+    if !address.is_unspecified() && (is_own_name || !address.is_loopback()) {
+        return None;
+    }
+
+    let effect = "which never leaves the container";
+    Some(if found.from_hosts {
+        let cure = "remove the name from the client's extra_hosts or --add-host, and create the container again; for \
+                    a server on the host, use the address host-gateway";
+        failure(format!("/etc/hosts of {client} leads {name} to {address}, {effect}"), cure)
+    } else {
+        let evidence = format!("{} gives {client} the address {address} for {name}, {effect}", answering_server(found));
+        let cure = "blocklists such as Pi-hole's answer so: allow the name in that name server, correct its record or \
+                    its /etc/hosts, or give the container another server with dns:";
+        failure(evidence, cure)
+    })
 }
 
 /// Returns the step for a lookup that hangs at a search domain, before the resolver asks for the name itself.

@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use pontoon_model::port::{Port, Protocol};
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{EndFacts, PathTest, ProbeResult, StepKind};
+use pontoon_proto::v1::{EndFacts, Level, PathTest, ProbeResult, StepKind, WhyStep};
 
 use super::probes::{is_answered, is_lossy};
 use super::{ContainerPair, End, FollowUp, PairFacts, Question, WalkStep};
@@ -13,6 +13,24 @@ use crate::diagnosis::doctor::{UNTRACKED, encrypt};
 
 /// Maximum number of other ports in a message.
 const MAX_PORTS: usize = 8;
+
+/// Start of the evidence for a port without a socket.
+const NOTHING_LISTENS: &str = "nothing listens on";
+
+/// Returns whether a step has found a socket on the called port.
+pub(super) fn is_listening(step: &WalkStep) -> bool {
+    step.message.kind() == StepKind::Listener && step.message.level() == Level::Ok
+}
+
+/// Corrects the cure for a port without a socket, if other servers of the name have one. Another port would fail there.
+pub(super) fn blame_odd_server(step: &mut WhyStep) {
+    if step.kind() == StepKind::Listener && step.evidence.starts_with(NOTHING_LISTENS) {
+        let cure = "read this container's log and settings, and let it listen on that port too, or remove it";
+        step.evidence += ", although another container of the name listens there";
+        cure.clone_into(&mut step.cure);
+        step.commands.clear();
+    }
+}
 
 /// Returns the tests of the client and of the server. The probes of one end need the daemon of the other end.
 fn path_tests(facts: PairFacts<'_>) -> Option<[&PathTest; 2]> {
@@ -188,7 +206,7 @@ fn bound_socket(question: &Question, pair: &ContainerPair, port: Port, facts: Op
         return WalkStep::failure(kind, format!("{server} listens only on {socket}"), cure);
     }
 
-    let evidence = format!("nothing listens on {port} in {server}");
+    let evidence = format!("{NOTHING_LISTENS} {port} in {server}");
     let number = match nearest_port(pair, port, facts) {
         Some(number) if !server.endpoint.is_host() => number,
         _ => return WalkStep::failure(kind, evidence, "read the server's log, and start the server"),

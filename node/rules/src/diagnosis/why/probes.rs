@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use pontoon_model::port::{Port, Protocol};
-use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind};
+use pontoon_proto::v1::{ProbeQuestion, ProbeResult, StepKind, WhyStep};
 
 use super::{Confirmation, ContainerPair, FollowUp, Question, WalkStep};
 use crate::diagnosis::trace::{Stage, TracePlan, Waypoint};
@@ -18,6 +18,14 @@ const FATAL_LOSS: u32 = 80;
 
 /// Error of a connection that has opened, and has ended before the client could notice.
 const RESET: &str = "connection reset";
+
+/// Words of the evidence for a measured loss.
+const ARE_LOST: &str = " are lost (";
+
+/// Returns whether a step has measured a loss.
+pub(super) fn has_loss(step: &WhyStep) -> bool {
+    step.evidence.contains(ARE_LOST)
+}
 
 /// Returns the probes to an address. Only a container gets many: a host's `ufw limit` would lock the client out, and a
 /// foreign server has not asked for them.
@@ -78,7 +86,7 @@ impl Probing {
         let step = match result.round_trip_us {
             _ if is_lossy(result) => {
                 let percent = 100 * lost / sent.max(1);
-                let evidence = format!("{lost} of {sent} probes to {} are lost ({percent} %)", self.server);
+                let evidence = format!("{lost} of {sent} probes to {}{ARE_LOST}{percent} %)", self.server);
                 failure(evidence).tolerated(percent < FATAL_LOSS)
             }
             Some(_) if result.stalls => fails("it opens, but its next packet gets no answer"),

@@ -27,7 +27,8 @@ impl ClusterFacts<'_> {
 
         let probing = Probing {
             client: Waypoint::host(me.id, &me.name),
-            probe: probes::to(node.advertise.ip(), Some(port), false),
+            // A lossy line looks like a closed port, so the call measures the loss.
+            probe: probes::to(node.advertise.ip(), Some(port), true),
             stages: Vec::new(),
             server: format!("{} ({})", node.name, node.advertise),
         };
@@ -43,11 +44,13 @@ impl DaemonCall {
 
     /// Returns the step of the probe, which may ask for a trace. `None`: the host has answered meanwhile.
     pub fn step(&self, result: &ProbeResult) -> Option<WalkStep> {
-        if probes::is_answered(result) {
+        let is_lossy = probes::is_lossy(result);
+        if probes::is_answered(result) && !is_lossy {
             return None;
         }
 
-        let step = self.probing.step(result, "a firewall refuses the packets");
+        let lossy_line = "the line between the hosts is faulty or overloaded; see ip -s link and tc -s qdisc on both";
+        let step = self.probing.step(result, if is_lossy { lossy_line } else { "a firewall refuses the packets" });
         let Some(FollowUp::Trace(plan)) = step.follow_up().cloned() else { return Some(step) };
         Some(step.followed_by(FollowUp::Trace(plan.calling_daemon(self.has_one_address))))
     }
@@ -58,6 +61,15 @@ impl WalkStep {
     #[doc(hidden)]
     pub fn explain_silence(&mut self, call: Self) {
         let found = call.message;
+
+        // The loss is the cause of the silence, and of each guess about the node.
+        if probes::has_loss(&found) {
+            let effect = self.message.evidence.split("node ").next().unwrap_or_default();
+            self.message.evidence = format!("{effect}the way between the hosts loses packets: {}", found.evidence);
+            self.message.cure = found.cure;
+            self.message.commands = found.commands;
+            return;
+        }
 
         self.message.evidence += &format!("; {}", found.evidence);
         self.message.cure = if found.cure.starts_with(GUESS) {

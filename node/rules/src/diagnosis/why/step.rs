@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use pontoon_proto::v1::{self, Level, StepKind};
 
+use super::call::Comparison;
 use super::{Confirmation, SharedName};
 use crate::diagnosis::trace::{Located, TracePlan};
 use crate::diagnosis::way::GUESS;
@@ -18,6 +19,8 @@ pub struct WalkStep {
     pub(super) silent_node: Option<Box<str>>,
     /// Further test of a connection that has opened.
     pub(super) confirmation: Option<Box<Confirmation>>,
+    /// Further test of a failed call to the outside.
+    pub(super) comparison: Option<Box<Comparison>>,
     /// The called name, if it also leads to other containers than the server.
     pub(super) shared_name: Option<Box<SharedName>>,
 }
@@ -44,7 +47,7 @@ pub struct Missing {
 
 impl From<v1::WhyStep> for WalkStep {
     fn from(message: v1::WhyStep) -> Self {
-        Self { message, follow_up: None, silent_node: None, confirmation: None, shared_name: None }
+        Self { message, follow_up: None, silent_node: None, confirmation: None, comparison: None, shared_name: None }
     }
 }
 

@@ -288,3 +288,44 @@ fn a_call_to_a_default_route_fails_unless_a_real_neighbour_answers() {
         assert_says(&verdict(&question, vec![steps]), expected);
     }
 }
+
+#[test]
+fn an_outside_name_without_a_usable_address_names_its_source() {
+    for (name, address, from_hosts, expected) in [
+        ("pay.example", "0.0.0.0", false, "the name server 192.0.2.53 gives web on node1 the address 0.0.0.0"),
+        ("pay.example", "::", false, "blocklists"),
+        ("pay.example", "127.0.0.1", false, "blocklists"),
+        ("pay.example", "127.0.0.1", true, "/etc/hosts of web on node1 leads pay.example to 127.0.0.1"),
+        ("pay.example", "", false, "the name server 192.0.2.53 gives none"),
+        ("nas.local", "", false, "mDNS"),
+        ("host.docker.internal", "", false, "--add-host host.docker.internal:host-gateway"),
+    ] {
+        let addresses = Vec::from_iter((!address.is_empty()).then(|| address.to_owned()));
+        let mut connection = Connection::unanswered();
+        connection.client().resolution =
+            Some(Resolution { addresses, from_hosts, server: "192.0.2.53".into(), ..Resolution::default() });
+        call_says(&connection, &format!("web {name}:443"), expected);
+    }
+}
+
+#[test]
+fn a_failed_call_to_the_outside_is_compared_between_hosts() {
+    let words = "web 203.0.113.9:443";
+    let result = |works: bool| Some(ProbeResult { round_trip_us: works.then_some(1), ..ProbeResult::default() });
+
+    for (own, other, expected) in [
+        (false, true, "an allow-list or a route lacks the address of node1"),
+        (true, true, "host node1 itself reaches the server"),
+        (false, false, "also fails from the hosts themselves (node1, node2)"),
+    ] {
+        let mut steps = steps(&Connection::unanswered(), words, true);
+        steps.last_mut().unwrap().compare(&[result(own), result(other)]);
+        assert_says(&verdict(&question(words), vec![steps]), expected);
+    }
+
+    let mut restricted = Connection::unanswered();
+    restricted.network().labels.insert(PolicyMode::EGRESS_LABEL.into(), "enforce".into());
+    for (connection, words) in [(restricted, words), (Connection::unanswered(), "web 172.17.0.1:443")] {
+        assert!(steps(&connection, words, true).last().unwrap().comparison().is_none(), "{words}");
+    }
+}

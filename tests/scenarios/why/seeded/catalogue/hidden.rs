@@ -9,7 +9,7 @@ const ECHO: &str = "test $(head -c 9000 /dev/zero | nc 198.51.100.10 80 | head -
 const LONG: &str = "wget -qO- --header \"Padding: $(seq -s x 300)\" http://db/hostname";
 
 pub(super) fn all() -> Vec<Fault> {
-    [of_sizes(), of_other_clients(), of_programs(), of_ports(), of_kernels()].concat()
+    [of_sizes(), of_other_clients(), of_programs(), of_ports(), of_kernels(), of_sites()].concat()
 }
 
 impl Fault {
@@ -176,5 +176,30 @@ fn of_kernels() -> Vec<Fault> {
              h1# sysctl -w net.ipv4.conf.ens34.rp_filter=1
              router# ip route add 192.168.140.200 dev lan2")
         .undo("router# ip link del lan2"),
+    ]
+}
+
+fn of_sites() -> Vec<Fault> {
+    vec![
+        fault("an allow-list without the client's host", "web 198.51.100.10:80", "host h2 reaches the server, and host h1 does not", "router# nft 'table inet planted { chain c { type filter hook forward priority 0; ip saddr 192.168.140.200 tcp dport 80 drop; }; }'")
+        .by_hand("lacks the address of h1", "router# nft delete table inet planted"),
+        fault("the host's name of Docker Desktop", "CLI host.docker.internal:8088", "defines that name only on request", "h1# docker run -d --name CLI --net app IMAGE
+             h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /etc")
+        .by_hand("--add-host host.docker.internal:host-gateway", "h1# docker rm -f CLI
+             h1# docker run -d --name CLI --net app --add-host host.docker.internal:host-gateway IMAGE"),
+        fault("a closed port of the own host", "web h1:8088", "chain inet planted c of host h1", "h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /etc
+             h1# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 8088 drop; }; }'")
+        .fetch("wget -qO- 192.168.140.200:8088/hostname")
+        .undo("h1# nft delete table inet planted"),
+        fault("a closed port of a host for the outside", "outside h2:8088", "chain inet planted c of host h2", "h2# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /etc
+             h2# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 8088 drop; }; }'")
+        .undo("h2# nft delete table inet planted"),
+        fault("one of two servers on another port", "web SRV-api:80", "another container of the name listens there", "h1# docker run -d --name CLI --net app --network-alias SRV-api IMAGE httpd -f -p 8000
+             h2# docker run -d --name SRV --net app --network-alias SRV-api SERVER")
+        .fetch("wget -qO- CLI/hostname || ! nslookup -type=a CLI | grep -q '10[.]9[.]'")
+        .by_hand("or remove it", "h1# docker rm -f CLI"),
+        fault("a ban in iptables-legacy", "outside h2:8080", "FORWARD of iptables-legacy", "h2# iptables-legacy -I FORWARD -s 203.0.113.0/24 -j DROP")
+        .doubt()
+        .by_hand("lift its ban", "h2# iptables-legacy -D FORWARD 1"),
     ]
 }

@@ -12,16 +12,24 @@ use crate::diagnosis::trace::{Dropped, Headers, Hook};
 impl Filters {
     /// Returns the commands that accept packets like the dropped probes. Empty: no tool can name the chain.
     pub fn opening(&self, dropped: &Dropped, names: &KernelNames) -> Vec<ShellCommand> {
-        let rules = rules(dropped, names);
+        let terms = rules(dropped, names);
+        let is_filtered_link = names.is_host_link(&dropped.headers.incoming);
+        self.accepting(dropped, &terms, is_filtered_link)
+    }
+
+    /// Returns the commands for rules. `is_filtered_link`: the daemon's own table guards the incoming interface.
+    fn accepting(&self, dropped: &Dropped, rules: &[Vec<Term>], is_filtered_link: bool) -> Vec<ShellCommand> {
         let by_tool = dropped.chain.as_deref().and_then(parts);
 
-        match by_tool.and_then(|[_, table, name]| self.with_own_tool(dropped, table, name, &rules[0])) {
+        match by_tool.and_then(|[_, table, name]| self.with_own_tool(dropped, table, name, &rules[0], is_filtered_link))
+        {
             Some(command) => vec![command],
-            None => self.insertions(dropped, &rules),
+            None => self.insertions(dropped, rules),
         }
     }
 
     /// Returns the commands that accept all packets between this host and the other end of the dropped probes.
+    /// For an incoming request, they accept its port from all sources.
     #[doc(hidden)]
     pub fn wide_opening(&self, dropped: &Dropped) -> Vec<ShellCommand> {
         let Headers { source, destination, .. } = dropped.headers;
@@ -29,6 +37,13 @@ impl Filters {
         let table = dropped.chain.as_deref().and_then(parts).map(|[_, table, _]| table);
 
         match self.tool {
+            _ if is_inbound && !dropped.spot.is_reply && !dropped.spot.is_wrapped => match dropped.headers.protocol {
+                Some(protocol) if dropped.headers.incoming != "lo" => {
+                    let port = Term::ToPort(Port { number: destination.port(), protocol });
+                    self.accepting(dropped, &[vec![port]], false)
+                }
+                _ => Vec::new(),
+            },
             // firewalld lets no other program change its table.
             _ if table == Some("firewalld") => Vec::new(),
             HostFirewall::Ufw if table == Some("filter") && is_inbound => {
@@ -74,7 +89,14 @@ impl Filters {
     }
 
     /// Returns the command of ufw or of firewalld, if its rules precede the drop. Both accept answers by themselves.
-    fn with_own_tool(&self, dropped: &Dropped, table: &str, chain: &str, terms: &[Term]) -> Option<ShellCommand> {
+    fn with_own_tool(
+        &self,
+        dropped: &Dropped,
+        table: &str,
+        chain: &str,
+        terms: &[Term],
+        is_filtered_link: bool,
+    ) -> Option<ShellCommand> {
         if dropped.spot.is_reply && !dropped.spot.is_wrapped {
             return None;
         }
@@ -84,12 +106,20 @@ impl Filters {
             HostFirewall::Ufw if table == "filter" && is_of_ufw && !dropped.chain.as_ref()?.starts_with("inet") => {
                 with_ufw(dropped.spot.hook, terms, chain.contains("-user-"))
             }
-            HostFirewall::Firewalld if table == "firewalld" => self.with_firewalld(dropped, chain, terms),
+            HostFirewall::Firewalld if table == "firewalld" => {
+                self.with_firewalld(dropped, chain, terms, is_filtered_link)
+            }
             _ => None,
         }
     }
 
-    fn with_firewalld(&self, dropped: &Dropped, chain: &str, terms: &[Term]) -> Option<ShellCommand> {
+    fn with_firewalld(
+        &self,
+        dropped: &Dropped,
+        chain: &str,
+        terms: &[Term],
+        is_filtered_link: bool,
+    ) -> Option<ShellCommand> {
         let Headers { source, destination, protocol, incoming, .. } = &dropped.headers;
         let mut rule = rich_family(source.ip()).to_owned();
         for term in terms {
@@ -97,7 +127,7 @@ impl Filters {
                 Term::ToPort(port) => format!(" port port={} protocol={}", port.number, port.protocol),
                 Term::Ping(icmp) => format!(" protocol value={icmp}"),
                 // A rich rule knows no interfaces.
-                Term::In(_) if dropped.spot.hook == Hook::Forward => format!(" source address={}", source.ip()),
+                Term::In(_) | Term::From(_) => format!(" source address={}", source.ip()),
                 Term::Out(_) => format!(" destination address={}", destination.ip()),
                 _ => String::new(),
             };
@@ -113,8 +143,10 @@ impl Filters {
         let zone = in_zone(self.zone(incoming, source.ip()));
         match (dropped.spot.hook, terms.first()?, protocol) {
             (Hook::Forward, ..) => Some(self.forward("pontoon", [rule])),
-            (Hook::Input, Term::In(link), _) if before_ports.is_none() => Some(trust(link)),
-            (Hook::Input, _, Some(protocol)) if before_ports.is_none() => {
+            (Hook::Input, Term::In(link), _) if before_ports.is_none() && (is_filtered_link || link == "lo") => {
+                Some(trust(link))
+            }
+            (Hook::Input, Term::ToPort(_), Some(protocol)) if before_ports.is_none() => {
                 Some(reloaded(zone.value(format!("--add-port={}/{protocol}", destination.port()))))
             }
             (Hook::Input, ..) => Some(reloaded(with_rich_rule(zone, &rule))),
@@ -137,9 +169,11 @@ fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Ve
         }
     };
 
+    let is_bridge = |name: &str| ["docker", "br-", "podman"].iter().any(|start| name.starts_with(start));
+    let is_inner = |name: &str| names.is_host_link(name) || name == names.gateway || is_bridge(name);
+
     if spot.hook == Hook::Forward {
         // The rules name the interface towards the containers.
-        let is_inner = |name: &str| names.is_host_link(name) || name == names.gateway || name.starts_with("docker");
         let (there, back) = if is_inner(incoming) && !names.is_host_link(outgoing) {
             (Term::In(incoming.clone()), Term::Out(incoming.clone()))
         } else {
@@ -167,8 +201,11 @@ fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Ve
         vec![Term::From(source.ip()), from_port]
     } else if spot.is_reply {
         vec![from_port]
-    } else if is_inbound && names.is_host_link(incoming) {
+    } else if is_inbound && is_inner(incoming) {
         vec![Term::In(incoming.clone()), to_port]
+    } else if is_inbound {
+        // Such an interface may face the internet.
+        vec![Term::From(source.ip()), to_port]
     } else {
         vec![to_port]
     };
@@ -198,7 +235,8 @@ fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand>
             Term::ToPort(port) => words.extend(
                 ["to", "any", "port", &port.number.to_string(), "proto", &port.protocol.to_string()].map(str::to_owned),
             ),
-            Term::From(_) | Term::To(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
+            Term::From(address) => words.extend(["from".to_owned(), address.to_string()]),
+            Term::To(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
         }
     }
 
@@ -259,7 +297,8 @@ mod tests {
     #[test]
     fn a_rule_accepts_only_packets_like_the_probe() {
         for (dropped, rule) in [
-            (inbound(), "-I INPUT -p tcp --dport 80"),
+            (inbound(), "-I INPUT -s 192.0.2.1 -p tcp --dport 80"),
+            (request(Input, "docker_gwbridge", ""), "-I INPUT -i docker_gwbridge -p tcp --dport 80"),
             (request(Input, "lo", ""), "-I INPUT -i lo"),
             (request(Output, "", "lo"), "-I OUTPUT -o lo"),
             (request(Input, LINK, ""), "-I INPUT -i ptb3fah1 -p tcp --dport 80"),
@@ -271,6 +310,13 @@ mod tests {
         ] {
             assert_eq!(commands(HostFirewall::Iptables, None, dropped), format!("iptables-legacy {rule} -j ACCEPT"));
         }
+    }
+
+    #[test]
+    fn only_the_wide_opening_of_a_request_serves_all_sources() {
+        let opening = Filters::default().wide_opening(&inbound());
+        let lines = Vec::from_iter(opening.into_iter().map(String::from));
+        assert_eq!(lines, ["iptables-legacy -I INPUT -p tcp --dport 80 -j ACCEPT"]);
     }
 
     #[test]
@@ -293,12 +339,16 @@ mod tests {
     #[test]
     fn a_chain_outside_the_rules_of_ufw_and_firewalld_is_opened_directly() {
         for (chain, handle, command) in [
-            ("ip filter INPUT", Some(1), "iptables -I INPUT -p tcp --dport 80 -j ACCEPT"),
-            ("ip filter ufw-before-input", Some(1), "iptables -I ufw-before-input -p tcp --dport 80 -j ACCEPT"),
-            ("ip mangle INPUT", None, "iptables -t mangle -I INPUT -p tcp --dport 80 -j ACCEPT"),
-            ("ip raw input", None, "nft insert rule ip raw input tcp dport 80 accept"),
-            ("ip t INPUT", None, "nft insert rule ip t INPUT tcp dport 80 accept"),
-            ("inet filter input", None, "nft insert rule inet filter input tcp dport 80 accept"),
+            ("ip filter INPUT", Some(1), "iptables -I INPUT -s 192.0.2.1 -p tcp --dport 80 -j ACCEPT"),
+            (
+                "ip filter ufw-before-input",
+                Some(1),
+                "iptables -I ufw-before-input -s 192.0.2.1 -p tcp --dport 80 -j ACCEPT",
+            ),
+            ("ip mangle INPUT", None, "iptables -t mangle -I INPUT -s 192.0.2.1 -p tcp --dport 80 -j ACCEPT"),
+            ("ip raw input", None, "nft insert rule ip raw input ip saddr 192.0.2.1 tcp dport 80 accept"),
+            ("ip t INPUT", None, "nft insert rule ip t INPUT ip saddr 192.0.2.1 tcp dport 80 accept"),
+            ("inet filter input", None, "nft insert rule inet filter input ip saddr 192.0.2.1 tcp dport 80 accept"),
             ("inet a;b input", None, ""),
         ] {
             for tool in [HostFirewall::Ufw, HostFirewall::Firewalld] {
@@ -314,14 +364,15 @@ mod tests {
         let wrapped_reply = Dropped { spot: Spot { hook: Input, is_reply: true, is_wrapped: true }, ..inbound() };
 
         for (chain, dropped, start) in [
-            ("INPUT", inbound(), "ufw allow"),
+            ("INPUT", inbound(), "ufw allow from 192.0.2.1"),
             ("INPUT", wrapped_reply, "ufw allow"),
             ("OUTPUT", request(Output, "", "eth0"), "ufw allow out"),
             ("FORWARD", request(Forward, "eth0", LINK), "ufw route allow out on ptb3fah1"),
         ] {
             assert_eq!(ufw(chain, Dropped { handle: None, ..dropped }), format!("{start} {port}"));
         }
-        assert_eq!(ufw("ufw-user-input", inbound()), format!("ufw prepend allow {port} && ufw allow {port}"));
+        let rule = format!("allow from 192.0.2.1 {port}");
+        assert_eq!(ufw("ufw-user-input", inbound()), format!("ufw prepend {rule} && ufw {rule}"));
     }
 
     #[test]
@@ -329,16 +380,18 @@ mod tests {
         let rich = |condition: &str| format!("--add-rich-rule 'rule priority=-32768 family=ipv4 {condition} accept'");
         let port = "port port=80 protocol=tcp";
         let forwarded = |address| format!("--policy pontoon {}", rich(&format!("{address} {port}")));
+        let from_client = rich(&format!("source address=192.0.2.1 {port}"));
         let mut ping = inbound();
         ping.headers.protocol = None;
 
         for (chain, dropped, change) in [
-            ("IN_public", inbound(), "--add-port=80/tcp".to_owned()),
+            ("IN_public", inbound(), from_client.clone()),
+            ("IN_public", request(Input, "docker0", ""), from_client.clone()),
             ("IN_public", request(Input, LINK, ""), "--zone trusted --add-interface ptb3fah1".to_owned()),
-            ("IN_public", ping, rich("protocol value=icmp")),
-            ("IN_public_deny", inbound(), rich(port)),
-            ("IN_public_pre", request(Input, LINK, ""), rich(port)),
-            ("IN_policy_site_deny", inbound(), format!("--policy site {}", rich(port))),
+            ("IN_public", ping, rich("source address=192.0.2.1 protocol value=icmp")),
+            ("IN_public_deny", inbound(), from_client.clone()),
+            ("IN_public_pre", request(Input, LINK, ""), from_client.clone()),
+            ("IN_policy_site_deny", inbound(), format!("--policy site {from_client}")),
             ("FORWARD", request(Forward, LINK, "eth0"), forwarded("source address=192.0.2.1")),
             ("FORWARD", request(Forward, "eth0", LINK), forwarded("destination address=192.0.2.2")),
         ] {

@@ -9,7 +9,7 @@ use pontoon_proto::v1::{
 };
 
 use crate::diagnosis::trace::Stage;
-use crate::diagnosis::why::names::{DNS_PORT, RESOLVER, RESOLVER_CURE, foreign_server};
+use crate::diagnosis::why::names::{DNS_PORT, HOST_NAMES, RESOLVER, RESOLVER_CURE, foreign_server};
 use crate::diagnosis::why::probes::{self, Probing};
 use crate::diagnosis::why::{ClusterFacts, End, Question, WalkStep};
 
@@ -69,7 +69,7 @@ impl ClusterFacts<'_> {
         client: &End,
         found: &Resolution,
     ) -> Option<RepeatLookupRequest> {
-        let name = question.called_name().filter(|name| !self.is_cluster_name(name))?;
+        let name = question.called_name().filter(|name| !self.is_cluster_name(name) && !HOST_NAMES.contains(name))?;
         let server = RESOLVER.to_string();
         let has_asked_docker = found.server == server || found.silent.contains(&server);
 

@@ -124,11 +124,17 @@ impl Published {
 
         let answered = self.pairs.iter().zip(backends);
         let walks = answered.map(|(pair, answers)| self.backend_steps(pair, PairFacts::of(answers), result, works));
+        let walks = Vec::from_iter(walks);
+        let has_listener = walks.iter().flatten().any(packets::is_listening);
         // Only a step with a problem has a cure.
-        let worst = walks.max_by_key(|steps| steps.iter().filter(|step| !step.message.cure.is_empty()).count());
+        let worst =
+            walks.into_iter().max_by_key(|steps| steps.iter().filter(|step| !step.message.cure.is_empty()).count());
 
         let mut steps = vec![self.service.clone().tolerated(works)];
         steps.extend(worst.unwrap_or_default());
+        for step in steps.iter_mut().filter(|_| has_listener) {
+            packets::blame_odd_server(&mut step.message);
+        }
         steps
     }
 

@@ -4,6 +4,7 @@ use pontoon_model::policy::PolicyMode;
 use pontoon_proto::v1::{JudgeEgressRequest, JudgeEgressResponse, Resolution, StepKind};
 
 use super::{Call, Callee};
+use crate::diagnosis::why::names::HOST_NAMES;
 use crate::diagnosis::why::{ClusterFacts, End, NoAnswer, Question, WalkStep, hosts, until_failure};
 use crate::features::egress::rights::mode_of;
 
@@ -40,7 +41,9 @@ impl ClusterFacts<'_> {
             _ if !self.is_restricted(client) => return None,
             (Some(found), _) if !found.addresses.is_empty() => (found.answered.clone(), found.addresses.clone()),
             (_, Some(callee)) => (String::new(), vec![callee.address.to_string()]),
-            (Some(_), None) if !self.is_cluster_name(name) => (name.clone(), Vec::new()),
+            (Some(_), None) if !self.is_cluster_name(name) && !HOST_NAMES.contains(&name.as_str()) => {
+                (name.clone(), Vec::new())
+            }
             (_, None) => return None,
         };
 
