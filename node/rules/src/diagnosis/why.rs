@@ -40,6 +40,7 @@ mod waiting;
 use std::net::IpAddr;
 
 use pontoon_model::encryption::Transport;
+use pontoon_model::id::NodeId;
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_proto::v1::{self, Level, StepKind};
 
@@ -172,6 +173,17 @@ pub struct Confirmation {
     ends: Ends,
     /// False if a policy or an egress rule would record a ping.
     may_ping: bool,
+}
+
+/// The hosts that repeat a failed call to the outside.
+#[doc(hidden)]
+#[derive(Debug, Clone, PartialEq)]
+pub struct Comparison {
+    /// Ids and names of the hosts. The client's host is the first.
+    hosts: Vec<(NodeId, String)>,
+    /// Address of the client's host.
+    own_address: IpAddr,
+    probe: v1::ProbeQuestion,
 }
 
 /// Reason why a node has given no facts.

@@ -15,14 +15,13 @@ use pontoon_model::id::NodeId;
 use pontoon_model::object::{Endpoint, Node, NodeState};
 use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
 
-pub use self::comparison::Comparison;
 use self::forwarded::Forwarded;
 pub use self::lookups::first_upstream;
 use self::published::Published;
 use super::probes::{self, Probing};
 use super::{
-    ClusterFacts, Confirmation, ContainerPair, End, EndAnswer, FollowUp, NoAnswer, Question, WalkStep, hosts, names,
-    until_failure,
+    ClusterFacts, Comparison, Confirmation, ContainerPair, End, EndAnswer, FollowUp, NoAnswer, Question, WalkStep,
+    hosts, names, until_failure,
 };
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::trace::{Stage, Waypoint};
@@ -92,6 +91,12 @@ impl End {
 
 fn failure(kind: StepKind, evidence: String, cure: &str) -> WalkStep {
     WalkStep::failure(kind, evidence, cure)
+}
+
+/// Returns the step for an address that no probe can test.
+fn untestable(address: IpAddr) -> WalkStep {
+    let evidence = format!("cannot test {address}, which is no address of another machine");
+    failure(StepKind::Name, evidence, "use the address of the server's host")
 }
 
 impl ClusterFacts<'_> {
@@ -206,9 +211,7 @@ impl ClusterFacts<'_> {
         let owner = owner.and_then(|id| self.state.nodes.get(&id));
         let is_from_outside = matches!(caller, CallSource::Outside);
         if address.is_loopback() && is_from_outside || address.is_unspecified() || address.is_multicast() {
-            let evidence = format!("cannot test {address}, which is no address of another machine");
-            let untestable = failure(StepKind::Name, evidence, "use the address of the server's host");
-            return Err(resolved.filter(WalkStep::fails).unwrap_or(untestable));
+            return Err(resolved.filter(WalkStep::fails).unwrap_or_else(|| untestable(address)));
         }
 
         let host_port = owner.zip(question.port);
@@ -250,7 +253,6 @@ impl ClusterFacts<'_> {
         let reaches_container = published.as_ref().is_some_and(|published| !published.pairs.is_empty());
         let probe = probes::to(address, question.port, reaches_container);
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
-        let without_route = self.without_route(caller, address);
         let unserved = host_port.filter(|_| published.is_none() && forwarded.is_none());
         let other_protocol = unserved.and_then(|(node, port)| self.for_other_protocol(question, node, address, port));
         Ok(Call {
@@ -264,7 +266,7 @@ impl ClusterFacts<'_> {
             is_to_host: owner.is_some(),
             is_from_outside,
             doubt,
-            without_route,
+            without_route: self.without_route(caller, address),
         })
     }
 

@@ -4,8 +4,7 @@ use std::net::IpAddr;
 
 use pontoon_proto::v1::{self, Level, StepKind};
 
-use super::call::Comparison;
-use super::{Confirmation, SharedName};
+use super::{Comparison, Confirmation, SharedName};
 use crate::diagnosis::trace::{Located, TracePlan};
 use crate::diagnosis::way::GUESS;
 

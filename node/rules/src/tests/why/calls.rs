@@ -311,6 +311,11 @@ fn an_outside_name_without_a_usable_address_names_its_source() {
 #[test]
 fn a_failed_call_to_the_outside_is_compared_between_hosts() {
     let words = "web 203.0.113.9:443";
+    let outbound = || {
+        let mut connection = Connection::unanswered();
+        connection.network().internal = false;
+        connection
+    };
     let result = |works: bool| Some(ProbeResult { round_trip_us: works.then_some(1), ..ProbeResult::default() });
 
     for (own, other, expected) in [
@@ -318,14 +323,14 @@ fn a_failed_call_to_the_outside_is_compared_between_hosts() {
         (true, true, "host node1 itself reaches the server"),
         (false, false, "also fails from the hosts themselves (node1, node2)"),
     ] {
-        let mut steps = steps(&Connection::unanswered(), words, true);
+        let mut steps = steps(&outbound(), words, true);
         steps.last_mut().unwrap().compare(&[result(own), result(other)]);
         assert_says(&verdict(&question(words), vec![steps]), expected);
     }
 
-    let mut restricted = Connection::unanswered();
+    let mut restricted = outbound();
     restricted.network().labels.insert(PolicyMode::EGRESS_LABEL.into(), "enforce".into());
-    for (connection, words) in [(restricted, words), (Connection::unanswered(), "web 172.17.0.1:443")] {
+    for (connection, words) in [(restricted, words), (outbound(), "web 172.17.0.1:443")] {
         assert!(steps(&connection, words, true).last().unwrap().comparison().is_none(), "{words}");
     }
 }

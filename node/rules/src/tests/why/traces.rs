@@ -179,7 +179,9 @@ fn the_trace_of_a_published_port_has_all_backends_or_none() {
     let mut connection = Connection { state: published().state, ..Connection::unanswered() };
     let through = |backends| {
         let stages = vec![Stage::plain([host(1)]), backends];
-        TracePlan::of_connection(&host(2), probe("192.168.140.201", "443/tcp"), stages)
+        let mut plan = TracePlan::of_connection(&host(2), probe("192.168.140.201", "443/tcp"), stages);
+        plan.is_for_everyone = true;
+        plan
     };
     assert_eq!(plan(&steps(&connection, "outside node1:443", true)), through(Stage::plain([connection.waypoint(DB)])));
 

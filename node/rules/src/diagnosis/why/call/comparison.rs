@@ -1,4 +1,4 @@
-//! The same call from several hosts. No trace sees the firewall of an outside server, but a comparison shows its effect.
+//! The same call from several hosts. No trace sees an outside server's firewall, but a comparison shows its effect.
 
 use std::net::IpAddr;
 
@@ -8,21 +8,10 @@ use pontoon_model::port::Protocol;
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
 
 use crate::diagnosis::way::GUESS;
-use crate::diagnosis::why::{CallSource, ClusterFacts, Question, WalkStep, probes};
+use crate::diagnosis::why::{CallSource, ClusterFacts, Comparison, Question, WalkStep, probes};
 
 /// Maximum number of hosts beside the client's. A server may ban a site after many empty connections.
 const MAX_OTHERS: usize = 2;
-
-/// The hosts that repeat a failed call to the outside.
-#[doc(hidden)]
-#[derive(Debug, Clone, PartialEq)]
-pub struct Comparison {
-    /// Ids and names of the hosts. The client's host is the first.
-    hosts: Vec<(NodeId, String)>,
-    /// Address of the client's host.
-    own_address: IpAddr,
-    probe: ProbeQuestion,
-}
 
 impl ClusterFacts<'_> {
     /// Returns the comparison for a call. A client under egress rules gets none, because its host has other rights.
@@ -84,8 +73,8 @@ impl WalkStep {
         } else if let Some((other, _)) = reaching.first() {
             self.message.evidence += &format!("; host {other} reaches the server, and host {own} does not");
             let cure = format!(
-                "an allow-list or a route lacks the address of {own} ({own_address}, or its public address behind NAT): \
-                 allow it at the server and in the firewalls on the way, or run the client on {other}"
+                "an allow-list or a route lacks the address of {own} ({own_address}, or its public address behind \
+                 NAT): allow it at the server and in the firewalls on the way, or run the client on {other}"
             );
             // The trace may have found a suspect setting on the client's host.
             let has_suspect = !self.message.commands.is_empty();
