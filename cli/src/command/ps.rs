@@ -62,6 +62,12 @@ pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Re
 
     let all = args.all || filters.iter().any(is_for_stopped);
     let mut listed = Listed::of(&answer.leases, &services.services, &described.containers, all);
+    if filters.iter().any(|filter| filter.key == "expose") {
+        let cut = listed.containers.iter().filter(|container| container.may_expose_more());
+        output.warnings(&Vec::from_iter(cut.map(|Container { name, .. }| {
+            format!("the cluster knows only a part of the ports that {name} exposes: run docker ps on its host")
+        })));
+    }
     output.select(lists::CONTAINERS.sieve(&args.list), &mut listed.containers, Container::facts);
     output.list(&args.list, &listed, || listed.listing(Timestamp::now(), args.list.no_trunc))
 }

@@ -11,6 +11,9 @@ use super::service::port_ranges;
 use super::{Listing, NONE, ago, container, docker_labels, docker_time, list, or_none, quoted};
 use crate::args::{Facts, label_facts, lists};
 
+/// Number of a container's exposed ports that the cluster stores.
+const MAX_EXPOSED: usize = 64;
+
 /// Containers of all hosts.
 #[derive(Debug, Serialize)]
 pub(crate) struct Listed {
@@ -117,9 +120,38 @@ impl Container {
         facts
     }
 
+    /// Returns whether the cluster may know only a part of the exposed ports.
+    pub(crate) fn may_expose_more(&self) -> bool {
+        self.described.exposed_ports.len() >= MAX_EXPOSED
+    }
+
+    /// Returns the exposed ports to which no mapping leads, with adjacent ports as a range.
+    fn only_exposed(&self) -> Vec<String> {
+        let mapped = self.ports.iter().filter_map(|mapping| mapping_facts(mapping)?.into_iter().next());
+        let mapped = Vec::from_iter(mapped.filter_map(|(_, ports)| span(&ports)));
+        let is_mapped = |(protocol, port, _): &Span| {
+            mapped.iter().any(|(other, first, last)| other == protocol && (first..=last).contains(&port))
+        };
+
+        let mut spans = Vec::<Span>::new();
+        for next in self.described.exposed_ports.iter().filter_map(|port| span(port)).filter(|own| !is_mapped(own)) {
+            match spans.last_mut() {
+                Some((protocol, _, last)) if *protocol == next.0 && *last + 1 == next.1 => *last = next.1,
+                _ => spans.push(next),
+            }
+        }
+
+        let texts = spans.iter().map(|(protocol, first, last)| match first == last {
+            true => format!("{first}/{protocol}"),
+            false => format!("{first}-{last}/{protocol}"),
+        });
+        texts.chain(self.may_expose_more().then(|| "…".to_owned())).collect()
+    }
+
     /// Returns the cells for [`lists::CONTAINERS`].
     fn cells(&self, now: Timestamp, has_whole_id: bool) -> Vec<String> {
-        let Self { name, node, state, networks, health, services, id, image, created_ms, ports, .. } = self;
+        let Self { name, node, state, networks, health, services, id, image, created_ms, .. } = self;
+        let ports = [self.only_exposed(), self.ports.clone()].concat();
         let names: Vec<String> = networks.keys().map(|name| quoted(name)).collect();
         let addresses: Vec<String> = networks.values().flatten().cloned().collect();
         let services: Vec<String> = services.iter().map(Selection::text).collect();
@@ -127,13 +159,23 @@ impl Container {
         let age = ago(*created_ms, now);
 
         let place = [name.clone(), node.clone(), state.clone(), list(&names), list(&addresses)];
-        let details = [health, list(&services), or_none(image), age.clone(), list(ports)];
+        let details = [health, list(&services), or_none(image), age.clone(), list(&ports)];
         let id = if has_whole_id { id.clone() } else { container(id) };
         let extras = [id, name.clone(), self.docker_status(), docker_time(*created_ms), age];
         let labels = docker_labels(&self.described.labels);
         let more = [self.docker_state().to_owned(), state.clone(), names.join(","), labels];
         place.into_iter().chain(details).chain(extras).chain(more).collect()
     }
+}
+
+/// Protocol, first port and last port.
+type Span = (String, u32, u32);
+
+/// Parses `80/tcp` or `8000-8080/tcp`.
+fn span(text: &str) -> Option<Span> {
+    let (numbers, protocol) = text.split_once('/')?;
+    let (first, last) = numbers.split_once('-').unwrap_or((numbers, numbers));
+    Some((protocol.to_owned(), first.parse().ok()?, last.parse().ok()?))
 }
 
 /// Returns the facts for both sides of `0.0.0.0:8080->80/tcp`, or of a service's `443:8443/tcp`.

@@ -14,7 +14,7 @@ fn another_host_lists_image_age_and_ports_and_filters_by_them() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
         cluster.cli(0).run("network create app --wait")?;
         run_on(cluster, 0, "app", "web", "-p 127.0.0.1:8080:80 -l tier=front")?;
-        run_on(cluster, 1, "app", "db", "--health-cmd true --health-interval 1h")?;
+        run_on(cluster, 1, "app", "db", "--health-cmd true --health-interval 1h --expose 70-72 --expose 53/udp")?;
         run_on(cluster, 0, "app", "old", "")?;
         cluster.engine(0).docker("stop -t 0 old")?;
 
@@ -22,6 +22,7 @@ fn another_host_lists_image_age_and_ports_and_filters_by_them() -> Result<()> {
         for (options, expected) in [
             ("-f label=tier=front --format {{.Names}},{{.Image}},{{.Ports}},{{.State}},{{.Health}}", web.as_str()),
             (&format!("-q -f ancestor={IMAGE}"), "db\nweb\n"),
+            ("-f name=db --format {{.Ports}}", "70-72/tcp, 53/udp\n"),
             ("-q -f status=exited", "old\n"),
             ("-q -f health=starting", "db\n"),
             ("-q -f node=h9", "note: nothing matches node=h9; the list has h1, h2\n"),

@@ -6,7 +6,7 @@ use std::net::SocketAddr;
 use pontoon_model::id::NodeId;
 use pontoon_model::object::Sandbox;
 use pontoon_model::port::Protocol;
-use pontoon_model::service::{PublishedPort, VirtualService};
+use pontoon_model::service::PublishedPort;
 use pontoon_model::state::State;
 
 use super::projects::behind_port;
@@ -17,6 +17,8 @@ use crate::containers::workloads::describe;
 
 /// Maximum number of a container's other ports in a warning.
 const MAX_NAMED_PORTS: usize = 3;
+/// Smallest number of adjacent ports that counts as a range. The state does not tell a range from single ports.
+const MIN_RANGE: i32 = 4;
 
 /// A published port with one of its ready backends on this host.
 #[doc(hidden)]
@@ -43,7 +45,7 @@ impl PortBackend {
             let candidates = Candidates::of(state, network, facts, &BTreeSet::new());
             for service in state.services_of(network) {
                 let backends = candidates.backends(service);
-                for published in single_ports(service) {
+                for published in single_ports(&service.published) {
                     let behind = behind_port(published, &backends).into_iter();
                     let own = behind.filter(|backend| backend.is_ready() && backend.endpoint.node == me);
 
@@ -97,13 +99,18 @@ impl PortBackend {
 }
 
 /// Returns the ports outside ranges. A program opens the ports of a range on demand, as for RTP or passive FTP.
-fn single_ports(service: &VirtualService) -> impl Iterator<Item = &PublishedPort> {
+fn single_ports(ports: &[PublishedPort]) -> impl Iterator<Item = &PublishedPort> {
     let key = |published: &PublishedPort, step| {
         (published.port.protocol, i32::from(published.port.number) + step, i32::from(published.target) + step)
     };
-    let all = BTreeSet::from_iter(service.published.iter().map(|published| key(published, 0)));
+    let all = BTreeSet::from_iter(ports.iter().map(|published| key(published, 0)));
 
-    service.published.iter().filter(move |published| [-1, 1].iter().all(|step| !all.contains(&key(published, *step))))
+    ports.iter().filter(move |published| {
+        let adjacent = |direction| {
+            (1..MIN_RANGE).take_while(|distance| all.contains(&key(published, direction * distance))).count()
+        };
+        adjacent(-1) + 1 + adjacent(1) < MIN_RANGE.unsigned_abs() as usize
+    })
 }
 
 #[cfg(test)]
@@ -114,15 +121,25 @@ mod tests {
     use super::*;
     use crate::fixtures::sandbox;
 
-    #[test]
-    fn only_a_socket_at_the_target_port_takes_the_calls() {
-        let published = PublishedPort {
-            port: Port { number: 443, protocol: Protocol::Tcp },
-            target: 81,
+    fn mapping(number: u16, target: u16) -> PublishedPort {
+        PublishedPort {
+            port: Port { number, protocol: Protocol::Tcp },
+            target,
             nodes: Selector(Vec::new()),
             declared: true,
             addresses: HostAddresses::default(),
-        };
+        }
+    }
+
+    #[test]
+    fn a_few_adjacent_ports_are_no_range() {
+        let ports = [80, 81, 82, 5000, 5001, 5002, 5003].map(|number| mapping(number, number));
+        assert!(single_ports(&ports).map(|published| published.target).eq([80, 81, 82]));
+    }
+
+    #[test]
+    fn only_a_socket_at_the_target_port_takes_the_calls() {
+        let published = mapping(443, 81);
         let backend = PortBackend { sandbox: sandbox(1), service: "web.app".into(), container: "w1".into(), published };
 
         for (protocol, address, expected) in [
