@@ -85,6 +85,9 @@ impl<'a> Contest<'a> {
         if self.rivals.iter().any(|rival| self.entries.iter().any(|own| rival.displaces(own))) {
             let mut displaced = self.wait();
             displaced.make_stale();
+
+            let is_known = self.holder().is_some_and(|holder| holder.serves(self.round.state));
+            displaced.may_have_overlapped = self.own.role.phase == Phase::Serving && !is_known;
             return displaced;
         }
 

@@ -41,8 +41,8 @@ pub(super) struct OwnContainer {
     /// `None`: the volumes are unknown, and count as those of the container's predecessor.
     #[serde(default)]
     pub(super) volumes: Option<Volumes>,
-    /// True if the container has lost its role to a message that did not yet tell whether the rival serves. A cut can
-    /// deliver such a message long after the rival has begun.
+    /// True if the container has lost its role to a message or a row that did not yet tell whether the rival serves. A
+    /// cut can deliver either long after the rival has begun.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(super) may_have_overlapped: bool,
 }

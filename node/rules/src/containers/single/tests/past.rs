@@ -402,13 +402,34 @@ fn the_trace_also_remains_if_a_message_from_before_the_rivals_begin_arrives_firs
     hosts.host(1).roles.hear(NodeId(1), NodeId(2), &early);
     hosts.now += Duration::from_secs(4);
     hosts.round(1);
+    assert_eq!(traces_of_two_messages(&mut hosts), [1, 0]);
+}
 
-    let counts = [(); 2].map(|()| {
+#[test]
+fn the_trace_also_remains_if_a_row_from_before_the_rivals_begin_arrives_first() {
+    let mut hosts = Hosts::new(2);
+    hosts.start(1);
+    hosts.start(2);
+    hosts.host(1).side = 1;
+    hosts.now += Duration::from_secs(5);
+
+    hosts.choose(2);
+    let early = hosts.own_rows(2).clone();
+    hosts.round(2);
+
+    hosts.now += Duration::from_secs(4);
+    hosts.host(1).rows.insert(2, early);
+    hosts.round(1);
+    assert_eq!(traces_of_two_messages(&mut hosts), [1, 0]);
+}
+
+/// Lets the second host tell the first one twice, and counts the new traces each time.
+fn traces_of_two_messages(hosts: &mut Hosts) -> [usize; 2] {
+    [(); 2].map(|()| {
         let before = hosts.hosts[&1].roles.clone();
         hosts.tell(2, 1);
         overlaps(&hosts.view(1), NodeId(1), &before, &hosts.hosts[&1].roles, Timestamp(20_000)).len()
-    });
-    assert_eq!(counts, [1, 0]);
+    })
 }
 
 #[test]
