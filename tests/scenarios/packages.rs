@@ -42,12 +42,12 @@ done
 cat "$file" >"$out"
 "#;
 
-/// Stands for the build of the next release: gives the Debian package a higher version, and puts it into `/packages`.
+/// Stands for the build of the next release: gives the Debian package a higher version, and links it as `/packages`.
 const NEXT_RELEASE: &str = "cd /release
     dpkg-deb --raw-extract pontoon_*.deb next
     sed -i 's/^Version: .*/Version: 999/' next/DEBIAN/control
     dpkg-deb -Zgzip -z1 --build next next.deb
-    rm /packages; mkdir /packages; cd /packages
+    mkdir next-release; ln -sfn /release/next-release /packages; cd /packages
     cp /release/install.sh .
     cp /release/next.deb pontoon_999_$(dpkg --print-architecture).deb
     sha256sum pontoon_*.deb >SHA256SUMS";
