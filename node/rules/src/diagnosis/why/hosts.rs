@@ -7,6 +7,7 @@ use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{EndFacts, StepKind};
 
 use super::engines::{failed_check, is_in_loop, restart_loop};
+use super::step::SilentNode;
 use super::{ContainerPair, End, EndAnswer, Missing, NoAnswer, PairFacts, WalkStep};
 use crate::cluster::hosts::Outage;
 use crate::diagnosis::doctor::EngineSurvey;
@@ -57,12 +58,12 @@ pub(super) fn silent(node: &str, silence: NoAnswer, effect: &str) -> WalkStep {
     match silence {
         NoAnswer::Older => failure("has an older daemon", format!("upgrade pontoond on {node}")),
         NoAnswer::Unexplained => WalkStep {
-            silent_node: Some(node.into()),
+            silent_node: Some(Box::new(SilentNode(node.into()))),
             ..failure("does not answer this node", format!("ask on {node}"))
         },
         NoAnswer::Outage(outage) => {
             let down = |cure| failure(&format!("is down: {}", outage.cause()), cure);
-            let unreached = |cure| WalkStep { silent_node: Some(node.into()), ..down(cure) };
+            let unreached = |cure| WalkStep { silent_node: Some(Box::new(SilentNode(node.into()))), ..down(cure) };
             match outage {
                 Outage::HostDown => unreached(format!("start the host of {node}, or repair its link")),
                 Outage::PortBlocked => {

@@ -21,7 +21,7 @@ impl ClusterFacts<'_> {
     /// Returns the call of the node `me` that can explain a step about a silent host.
     #[doc(hidden)]
     pub fn daemon_call(&self, step: &WalkStep, me: NodeId) -> Option<DaemonCall> {
-        let node = self.state.node_named(step.silent_node.as_deref()?).filter(|node| !node.behind_nat)?;
+        let node = self.state.node_named(&step.silent_node.as_ref()?.0).filter(|node| !node.behind_nat)?;
         let me = self.state.nodes.get(&me)?;
         let port = Port { number: node.advertise.port(), protocol: Protocol::Tcp };
 

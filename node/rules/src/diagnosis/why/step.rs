@@ -14,8 +14,7 @@ pub struct WalkStep {
     /// The step as the API returns it.
     pub(super) message: v1::WhyStep,
     pub(super) follow_up: Option<Box<FollowUp>>,
-    /// Name of a node whose daemon gets no connection.
-    pub(super) silent_node: Option<Box<str>>,
+    pub(super) silent_node: Option<Box<SilentNode>>,
     /// Further test of a connection that has opened.
     pub(super) confirmation: Option<Box<Confirmation>>,
     /// Further test of a failed call to the outside.
@@ -23,6 +22,10 @@ pub struct WalkStep {
     /// The called name, if it also leads to other containers than the server.
     pub(super) shared_name: Option<Box<SharedName>>,
 }
+
+/// Name of a node whose daemon gets no connection.
+#[derive(Debug, Clone, PartialEq)]
+pub(super) struct SilentNode(pub(super) String);
 
 /// A question that costs too much for a connection that works.
 #[derive(Debug, Clone, PartialEq)]
