@@ -9,6 +9,8 @@ use crate::dataplane::gateway::DOCKER_GATEWAY;
 
 /// Start of a cure whose cause has no evidence.
 pub(super) const GUESS: &str = "a guess";
+/// Start of the guess for probes that have left the cluster without a suspect setting.
+pub(super) const SERVER_DOWN: &str = "the server is down";
 
 /// A setting that stops packets.
 #[derive(Debug, Clone, PartialEq, Eq)]

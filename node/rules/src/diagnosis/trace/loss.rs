@@ -9,7 +9,7 @@ use pontoon_proto::v1::{CureCommand, NamespaceTrace, RuleDrop, Sighting};
 use super::{Hook, Stage, TracePlan, Waypoint, cause};
 use crate::containers::labels::keys::GUEST_BRIDGES_LABEL;
 use crate::dataplane::gateway::DOCKER_GATEWAY;
-use crate::diagnosis::way::{self, GUESS, Obstacle, is_bridge};
+use crate::diagnosis::way::{self, GUESS, Obstacle, SERVER_DOWN, is_bridge};
 
 /// Words in the cure that opens all ports between two hosts.
 pub(crate) const ALL_PORTS: &str = "accept all packets of the other host";
@@ -555,7 +555,7 @@ impl Gap<'_> {
             }
             None if is_last => {
                 format!(
-                    "the server is down, a firewall outside this host drops the packets, or no route leads back to {source}"
+                    "{SERVER_DOWN}, a firewall outside this host drops the packets, or no route leads back to {source}"
                 )
             }
             None => {

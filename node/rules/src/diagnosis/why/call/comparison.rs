@@ -7,7 +7,7 @@ use pontoon_model::object::{Node, NodeState};
 use pontoon_model::port::Protocol;
 use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
 
-use crate::diagnosis::way::GUESS;
+use crate::diagnosis::way::{GUESS, SERVER_DOWN};
 use crate::diagnosis::why::{CallSource, ClusterFacts, Comparison, Question, WalkStep, probes};
 
 /// Maximum number of hosts beside the client's. A server may ban a site after many empty connections.
@@ -77,7 +77,8 @@ impl WalkStep {
                  NAT): allow it at the server and in the firewalls on the way, or run the client on {other}"
             );
             // The trace may have found a suspect setting on the client's host.
-            let has_suspect = !self.message.commands.is_empty();
+            let is_plain_guess = self.message.cure.starts_with(&format!("{GUESS}: {SERVER_DOWN}"));
+            let has_suspect = !is_plain_guess || !self.message.commands.is_empty();
             self.message.cure = if has_suspect { format!("{}; otherwise {cure}", self.message.cure) } else { cure };
         } else {
             let names = Vec::from_iter(failing.iter().map(|(name, _)| name.as_str()));
