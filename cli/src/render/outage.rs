@@ -66,15 +66,16 @@ fn replacement(dead: &[&Member]) -> String {
         _ => (names.join(" or "), "NODE"),
     };
 
-    // A host that is only cut off still runs its database.
+    // A host that is only cut off still runs its database. The caution comes first, because a reader types at once.
     let takeover = ShellCommand::new("pontoon node takeover").arg(node).to_string();
     let width = takeover.len();
     format!(
-        "To run the containers of {hosts} here, make sure that it is off, and type:\n  \
+        "To run the containers of {hosts} here, make sure that it is off. Volumes do not move, and a database that\n\
+         starts here gets the traffic, even an empty one: give it the data first. Then type:\n  \
          {takeover}  # only for fixed addresses, such as --ip\n  \
-         {:width$}  # in the project's folder, with that host's profile\n\
-         Volumes do not move, and a database that starts here gets the traffic: give it the data first.\n",
-        "docker compose up -d"
+         {:width$}  # in the project's folder, with that host's profile\n  \
+         {:width$}  # only for a database with the label pontoon.single\n",
+        "docker compose up -d", "pontoon choose NAME"
     )
 }
 
@@ -107,10 +108,11 @@ mod tests {
 Still works on this host: running containers, with their names and ports;
   docker run, docker compose up and docker compose down
 Must wait: pontoon commands that change networks, services, ports or rules
-To run the containers of h1 here, make sure that it is off, and type:
+To run the containers of h1 here, make sure that it is off. Volumes do not move, and a database that
+starts here gets the traffic, even an empty one: give it the data first. Then type:
   pontoon node takeover h1  # only for fixed addresses, such as --ip
   docker compose up -d      # in the project's folder, with that host's profile
-Volumes do not move, and a database that starts here gets the traffic: give it the data first.
+  pontoon choose NAME       # only for a database with the label pontoon.single
 
 ";
         assert_eq!(advice(&without_leader(Outage::HostDown)), expected);

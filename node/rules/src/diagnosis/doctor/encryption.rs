@@ -28,7 +28,7 @@ pub fn wireguard(present: bool, needed: bool) -> Finding {
     match (present, needed) {
         (true, _) => Finding::ok(Check::Encryption, "the kernel has WireGuard"),
         (false, true) => Finding::failure(Check::Encryption, evidence, NO_TUNNEL_HINT),
-        (false, false) => Finding::ok(Check::Encryption, format!("{evidence}; {NO_TUNNEL_HINT}")),
+        (false, false) => Finding::ok(Check::Encryption, format!("not in use; {evidence}; {NO_TUNNEL_HINT}")),
     }
 }
 

@@ -74,7 +74,7 @@ impl WalkStep {
         self.message.evidence += &format!("; {}", found.evidence);
         self.message.cure = if found.cure.starts_with(GUESS) {
             format!(
-                "{}; {}; if that host runs, ask there, which traces its own firewall",
+                "{}; {}; if that host runs, repeat this command there to trace its firewall",
                 self.message.cure, found.cure
             )
         } else {
