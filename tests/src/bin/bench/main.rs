@@ -19,9 +19,11 @@ mod growth;
 mod handover;
 mod headlines;
 mod heartbeats;
+mod hundred;
 mod least;
 mod memory;
 mod minority;
+mod monitor;
 mod names;
 mod observers;
 mod one_interface;
@@ -156,6 +158,8 @@ enum Part {
     Boot,
     /// Networks and voter replacement on 27 nodes, mostly observers
     Observers,
+    /// Idle cost, and the time until all know a new container, with 100 daemons and with 10
+    Hundred,
     /// New endpoints among up to 20,000 endpoints on up to 1,000 nodes
     Scale,
 }
@@ -247,6 +251,7 @@ fn measure(part: Part, line: &CommandLine, runtime: &Runtime) -> Result<Vec<Sect
         Part::Growth => vec![growth::measure()?],
         Part::Boot => vec![boot::measure()?],
         Part::Observers => observers::measure(runtime)?,
+        Part::Hundred => vec![hundred::measure()?],
         Part::Scale => vec![scale::measure(line.markdown.as_deref().and_then(Path::parent))?],
     })
 }
