@@ -1,5 +1,7 @@
 //! `pontoon ps`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use jiff::Timestamp;
 use pontoon_proto::v1::container_service_client::ContainerServiceClient;
 use pontoon_proto::v1::{
@@ -19,6 +21,9 @@ const DESCRIPTIONS: Symbol = Symbol("ContainerService");
 const HOST_FILTERS: [&str; 9] = ["ancestor", "exited", "expose", "health", "id", "image", LABEL, "publish", "status"];
 /// Key that asks the hosts for all labels.
 const ALL_LABELS: &str = "*";
+/// Note for a filter that may mean a container that has only been created.
+const NEVER_STARTED: &str =
+    "the cluster knows a container only from its first start on; run docker ps --all on each host";
 
 pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Result<(), Failure> {
     refuse_options_of_docker(args)?;
@@ -57,7 +62,7 @@ pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Re
         output.warnings(&Vec::from_iter(described.warnings.iter().map(|warning| format!("{warning}, so {effect}"))));
     }
     if filters.iter().any(|filter| filter.key == "status" && filter.value == "created") {
-        output.note("the cluster knows a container only from its first start on; run docker ps --all on each host");
+        output.note(NEVER_STARTED);
     }
 
     let all = args.all || filters.iter().any(is_for_stopped);
@@ -68,8 +73,38 @@ pub(super) async fn run(args: &PsArgs, session: &Session, output: &Output) -> Re
             format!("the cluster knows only a part of the ports that {name} exposes: run docker ps on its host")
         })));
     }
+
+    let unfiltered = Vec::from_iter(listed.containers.iter().map(|container| container.name.clone()));
     output.select(lists::CONTAINERS.sieve(&args.list), &mut listed.containers, Container::facts);
+    let has_named = filters.iter().any(|filter| filter.key == "name");
+    if args.all && has_named && listed.containers.is_empty() {
+        output.note(NEVER_STARTED);
+    }
+    if args.list.quiet && output.is_text() {
+        output.warnings(&ambiguous_names(&unfiltered, &listed.containers));
+    }
+
     output.list(&args.list, &listed, || listed.listing(Timestamp::now(), args.list.no_trunc))
+}
+
+/// Warns of each selected name that also belongs to a container that the filters have left out. `docker stop` behind a
+/// pipe would take the container of its own host. `unfiltered`: the name of each container.
+fn ambiguous_names(unfiltered: &[String], selected: &[Container]) -> Vec<String> {
+    let mut left_out = BTreeMap::<&str, usize>::new();
+    for name in unfiltered {
+        *left_out.entry(name).or_default() += 1;
+    }
+    for container in selected {
+        left_out.entry(&container.name).and_modify(|count| *count -= 1);
+    }
+
+    let names = BTreeSet::from_iter(selected.iter().map(|container| container.name.as_str()));
+    let warning = |name| {
+        format!(
+            "a container on another host also has the name {name}, and does not match: give docker the ids of --format '{{{{.ID}}}}'"
+        )
+    };
+    names.into_iter().filter(|name| left_out[name] > 0).map(warning).collect()
 }
 
 /// Refuses the options of `docker ps` for which the cluster lacks the facts.

@@ -47,6 +47,24 @@ fn another_host_lists_image_age_and_ports_and_filters_by_them() -> Result<()> {
     })
 }
 
+/// `ps --quiet | xargs docker stop` would stop the container of its own host.
+#[test]
+fn a_printed_name_that_also_means_another_container_is_a_warning() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        cluster.cli(0).run("network create app --wait")?;
+        run_on(cluster, 0, "app", "api", "-l version=1")?;
+        run_on(cluster, 1, "app", "api", "-l version=2")?;
+
+        wait_for("the warning", SOON, || {
+            let printed = text(cluster, 0, "ps -q -f label=version=2")?;
+            ensure!(printed.starts_with("api\n") && printed.contains("also has the name api"), "{printed}");
+            Ok(())
+        })?;
+        ensure!(!text(cluster, 0, "ps -q -f label=version")?.contains("warning"));
+        Ok(())
+    })
+}
+
 #[test]
 fn filters_and_fields_give_the_result_of_docker() -> Result<()> {
     on_engines(&[NEWEST], |cluster| {
@@ -84,6 +102,7 @@ fn filters_and_fields_give_the_result_of_docker() -> Result<()> {
         let paused = text(cluster, 0, "ps -f status=paused --format {{.Health}},{{.Status}}")?;
         ensure!(paused.starts_with(",Up ") && paused.ends_with("(Paused)\n"), "{paused}");
         ensure!(text(cluster, 0, "ps -q -f status=created")?.contains("from its first start on"));
+        ensure!(text(cluster, 0, "ps -aq -f name=unstarted")?.contains("from its first start on"));
         Ok(())
     })
 }
