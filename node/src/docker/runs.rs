@@ -48,6 +48,28 @@ pub(crate) async fn called(daemon: &Daemon, name: &str) -> Vec<ContainerRun> {
     ask(daemon, async |engine| search(&engine, name).await).await.unwrap_or_default()
 }
 
+/// Returns the names of the running containers that still have the network namespace of a container's earlier run.
+pub(crate) async fn stranded_by(daemon: &Daemon, id: &str) -> Vec<String> {
+    let search = async |engine: Engine| {
+        let owner = engine.inspect(id).await.ok()??;
+        let all = engine.list().await.ok()?;
+
+        // A container that shares a namespace has no networks of its own.
+        let candidates = all.iter().filter(|own| own.state == "running" && own.network_settings.networks.is_empty());
+        let mut names = Vec::new();
+        for container in Vec::from_iter(candidates.take(MAX_INSPECTIONS)) {
+            let Ok(Some(found)) = engine.inspect(&container.id).await else { continue };
+            let run = found.run();
+            if run.shares_with == id && !found.has_namespace_of(&owner) {
+                names.push(run.name);
+            }
+        }
+        Some(names)
+    };
+
+    ask(daemon, search).await.unwrap_or_default()
+}
+
 async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
     let all = engine.list().await.ok()?;
     let mut runs = Vec::new();

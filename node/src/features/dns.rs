@@ -41,7 +41,7 @@ mod rounds;
 mod seals;
 mod serve;
 mod server;
-mod servers;
+pub(crate) mod servers;
 mod transport;
 mod upstream;
 

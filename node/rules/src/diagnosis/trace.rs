@@ -23,7 +23,7 @@ use pontoon_model::port::Protocol;
 #[doc(hidden)]
 pub use self::legacy::legacy_rules;
 pub use self::log::{Dropped, TraceLog, TraceMessage};
-pub(crate) use self::loss::{ALL_PORTS, checksum_offload_off, dropping_place};
+pub(crate) use self::loss::{ALL_PORTS, checksum_offload_off, dropping_place, is_foreign};
 pub use self::loss::{Located, Loss, Traces, locate};
 pub use self::plan::TracePlan;
 pub(crate) use self::plan::{Stage, Waypoint};

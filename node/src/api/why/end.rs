@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
 use pontoon_proto::v1;
@@ -18,6 +18,7 @@ use pontoon_store::model::state::State;
 use tokio::time::{sleep, timeout};
 
 use crate::daemon::Daemon;
+use crate::docker::runs;
 use crate::error::DaemonError;
 use crate::features::diagnosis::default_routes::SampledContainer;
 use crate::features::diagnosis::{Running, advice, blocking, process, running, traces, user_of};
@@ -86,8 +87,14 @@ pub(in crate::api) async fn facts(
         None => None,
     };
 
+    let stranded = match server_port.zip(inside.as_ref().ok()) {
+        Some((port, facts)) => stranded(daemon, &endpoint, port, facts).await,
+        None => Vec::new(),
+    };
+
     Ok(v1::EndFacts {
         runs: true,
+        stranded,
         stopped_process: stopped.unwrap_or_default(),
         paused: process.as_ref().is_some_and(|process| process.run.status == "paused"),
         unaccepted: unaccepted.unwrap_or_default(),
@@ -100,6 +107,17 @@ pub(in crate::api) async fn facts(
         path: path.ok().flatten(),
         ..inside.unwrap_or_default()
     })
+}
+
+/// Returns the containers that have lost the network of a server, if nothing listens on the called port.
+async fn stranded(daemon: &Daemon, server: &Endpoint, port: Port, facts: &v1::EndFacts) -> Vec<String> {
+    let mut sockets = facts.listeners.iter().flat_map(|socket| socket.parse::<SocketAddr>());
+    let is_served = sockets.any(|socket| socket.port() == port.number);
+
+    match &server.container_id {
+        Some(id) if server.is_of_docker() && !is_served => Box::pin(runs::stranded_by(daemon, id)).await,
+        _ => Vec::new(),
+    }
 }
 
 /// Returns the first reason why this host's kernel cannot serve an endpoint: a failed step of the pass, a problem of

@@ -2,12 +2,14 @@
 
 use futures::future::join_all;
 use pontoon_proto::v1;
+use pontoon_rules::diagnosis::doctor::Severity;
 use pontoon_rules::diagnosis::why::{FollowUp, Missing, WalkStep};
 use pontoon_store::model::object::Node;
 
 use super::{FACTS_TIMEOUT, Investigation};
 use crate::features::diagnosis::locate::ClusterTrace;
 use crate::features::diagnosis::{locate, traces};
+use crate::member::cluster_view::{address_findings, with_cluster_view};
 use crate::requests::inquiry::MAX_CALLS;
 
 /// Maximum number of walks with a further question.
@@ -16,6 +18,8 @@ const MAX_FOLLOW_UPS: usize = 4;
 impl Investigation {
     /// Asks the further questions of the shortest walks, because the answer shows the earliest failure.
     pub(super) async fn follow_up(&mut self, mut walks: Vec<&mut Vec<WalkStep>>) {
+        self.check_own_address(&mut walks);
+
         walks.sort_by_key(|steps| steps.len());
         let last_steps = walks.into_iter().filter_map(|steps| steps.last_mut());
         let (mut steps, others): (Vec<_>, Vec<_>) = last_steps.partition(|step| step.follow_up().is_some());
@@ -36,6 +40,24 @@ impl Investigation {
                 }
                 Some(FollowUp::Trace(_)) | None => {}
             }
+        }
+    }
+
+    /// Explains the failures between hosts, if this host has lost an address of its node.
+    fn check_own_address(&self, walks: &mut [&mut Vec<WalkStep>]) {
+        let last_steps = walks.iter_mut().filter_map(|steps| steps.last_mut());
+        let mut failed = last_steps.filter(|step| step.fails_between_hosts()).peekable();
+        if failed.peek().is_none() {
+            return;
+        }
+
+        let (findings, node) = with_cluster_view(&self.member, |view| {
+            (address_findings(view), view.state.nodes.get(&view.me).map(|node| node.name.clone()))
+        });
+        let lost = findings.into_iter().find(|finding| finding.level == Severity::Failure).map(v1::Finding::from);
+
+        if let Some((lost, node)) = lost.zip(node) {
+            failed.for_each(|step| step.blame_address(&lost, &node));
         }
     }
 

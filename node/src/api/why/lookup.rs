@@ -9,7 +9,7 @@ use pontoon_store::model::id::EndpointId;
 use crate::daemon::Daemon;
 use crate::error::{DaemonError, ErrorKind};
 use crate::features::diagnosis::{Running, blocking, process, running, user_of};
-use crate::features::dns::repeated;
+use crate::features::dns::{repeated, servers};
 use crate::kernel;
 use crate::kernel::container_files::ContainerRoot;
 use crate::member::Member;
@@ -39,7 +39,7 @@ pub(in crate::api) async fn repeat(
         Ok(v1::RepeatLookupResponse {
             has_failed: answer.is_err(),
             addresses: answer.unwrap_or_default().iter().map(IpAddr::to_string).collect(),
-            upstream: first_upstream(&String::from_utf8_lossy(&file)),
+            upstream: first_upstream(&String::from_utf8_lossy(&file), &servers::in_host_files()),
         })
     };
     blocking(look_up).await.map_err(failure)

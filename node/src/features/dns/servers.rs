@@ -46,6 +46,11 @@ pub(super) fn addresses(servers: &[SocketAddr]) -> Vec<IpAddr> {
     servers.iter().map(SocketAddr::ip).collect()
 }
 
+/// Returns the servers in the host's files, from which the engines choose those of a new container.
+pub(crate) fn in_host_files() -> Vec<IpAddr> {
+    [HOST_FILE, RESOLVED_FILE].into_iter().filter_map(servers_in).flatten().map(|server| server.ip()).collect()
+}
+
 /// Returns the servers in a resolv.conf.
 pub(super) fn servers_in(path: &str) -> Option<Vec<SocketAddr>> {
     let mut bytes = Vec::new();

@@ -187,7 +187,7 @@ impl Trace {
                 // The commands for a container run the host's programs.
                 filters = Filters { tool: HostFirewall::Iptables, has_legacy: host_has_legacy, ..filters };
             }
-            let drops = drops.iter().map(|dropped| self.describe(dropped, &filters)).collect();
+            let drops = drops.iter().map(|dropped| self.describe(dropped, &filters, log.called_port())).collect();
 
             let translator = match &log.translator {
                 Some(found) if !self.names.is_own_table(&found.table) => {
@@ -248,7 +248,11 @@ impl Trace {
         if matches!(self.site, Site::Host(_))
             && let Some(mut routing) = Routing::read(far_away)
         {
-            trace.way_out = Some(routing.way(far_away, Selectors { arrival: None, protocol: self.protocol }));
+            // A routing rule can choose the way by the source of the answers, as beside a VPN.
+            let answer = trace.sightings.iter().find(|seen| seen.reply && !seen.wrapped && seen.hook == "prerouting");
+            let arrival = answer.and_then(|seen| Some((seen.source.parse().ok()?, seen.incoming.as_str())));
+
+            trace.way_out = Some(routing.way(far_away, Selectors { arrival, protocol: self.protocol }));
             trace.refused_prefixes = routing.refused_prefixes();
         }
 
@@ -288,7 +292,7 @@ impl Trace {
     }
 
     /// Describes a drop, with the commands that let the packets pass. Runs in the namespace.
-    fn describe(&self, dropped: &Dropped, filters: &Filters) -> RuleDrop {
+    fn describe(&self, dropped: &Dropped, filters: &Filters, called_port: Option<u16>) -> RuleDrop {
         let chain = match &dropped.chain {
             Some(chain) => chain.clone(),
             None => format!("{} of iptables-legacy", dropped.spot.hook.name().to_ascii_uppercase()),
@@ -305,7 +309,7 @@ impl Trace {
             rule: rule(&chain, dropped.handle),
             reply: dropped.spot.is_reply,
             packets: dropped.packets,
-            opening: line(filters.opening(dropped, &self.names)),
+            opening: line(filters.opening_behind_nat(dropped, &self.names, called_port)),
             wide_opening: line(filters.wide_opening(dropped)),
             own,
             guessed: dropped.chain.is_none(),

@@ -29,7 +29,7 @@ const SITE: &str = "
 /// A fault with its right answer.
 ///
 /// A script has a command in each line: `h1# COMMAND` for a host, and `h1/web# COMMAND` for the network namespace of a
-/// container, and `router# COMMAND` for the router. `until COMMAND` repeats the command. `CLI`, `SRV` and `NET` are new names for each fault.
+/// container, `router# COMMAND` for the router, and `lan# COMMAND` for the switch. `until COMMAND` repeats the command. `CLI`, `SRV` and `NET` are new names for each fault.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct Fault {
     pub(super) name: &'static str,
@@ -92,6 +92,7 @@ impl Trial<'_> {
 
             match (place.split_once('/'), command.strip_prefix("until ")) {
                 _ if place == "router" => drop(self.cluster.router().run("sh", &["-ec", command])?),
+                _ if place == "lan" => drop(self.cluster.lan().run("sh", &["-ec", command])?),
                 (Some((_, name)), _) => drop(self.cluster.engine(host).netns(name)?.run("sh", &["-ec", command])?),
                 (None, Some(command)) => wait_for(command, LATER, || type_line(self.cluster, &[], host, command))?,
                 (None, None) => type_line(self.cluster, &[], host, command)?,

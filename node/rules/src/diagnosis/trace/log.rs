@@ -106,6 +106,8 @@ pub struct TraceLog {
     previous: BTreeMap<u64, TraceMessage>,
     /// Ways through the chains of other tables, by the chain and by whether the packets are answers.
     visits: BTreeMap<(String, bool), Visit>,
+    /// Destination port of a request before NAT.
+    called_port: Option<u16>,
     /// The rule that has changed the destination of a request.
     pub translator: Option<TraceMessage>,
 }
@@ -124,14 +126,15 @@ impl TraceLog {
 
         if let Some(headers) = headers {
             let is_request = self.packets.get(&packet).is_some_and(|spot| !spot.is_reply);
-            let has_moved = self.headers.get(&packet).is_some_and(|old| old.destination != headers.destination);
+            let before_nat = self.headers.get(&packet).filter(|old| old.destination != headers.destination);
 
             // If the destination is new, the previous rule has changed it, unless that rule is one of the markers.
             if is_request
-                && has_moved
+                && let Some(before_nat) = before_nat
                 && let Some(rule) = previous.filter(|rule| rule.handle.is_some() && rule.table != self.table)
             {
                 self.translator = Some(rule);
+                self.called_port.get_or_insert(before_nat.destination.port());
             }
             self.headers.insert(packet, headers);
         }
@@ -145,6 +148,12 @@ impl TraceLog {
         } else {
             self.add_visit(&message);
         }
+    }
+
+    /// Returns the port that the requests have had before NAT. `None`: no rule has changed their destination.
+    #[doc(hidden)]
+    pub fn called_port(&self) -> Option<u16> {
+        self.called_port
     }
 
     fn add_visit(&mut self, message: &TraceMessage) {

@@ -105,7 +105,7 @@ pub(crate) fn dropping_place(plan: &TracePlan, traces: &Traces) -> Option<Loss> 
 }
 
 /// Returns whether a rule that is not Docker's has set the destination. Docker's rules lead to the right server.
-fn is_foreign(translator: &str) -> bool {
+pub(crate) fn is_foreign(translator: &str) -> bool {
     !translator.is_empty() && !translator.contains("DOCKER") && !translator.contains(" docker-")
 }
 
@@ -208,6 +208,11 @@ fn cure_of_drop(waypoint: &Waypoint, drop: &RuleDrop) -> String {
         ),
         _ if drop.own => format!("this rule is Pontoon's: pontoon status on {} shows its view", waypoint.node_name),
         Some(_) => "correct the container's own firewall, or accept the packets until its next start".to_owned(),
+        None if drop.opening.contains("--ctorigdstport") => {
+            "change that rule, or accept the packets before it; behind NAT, --dport means the container's port, and \
+             --ctorigdstport the called port; keep the change in the firewall's files"
+                .to_owned()
+        }
         None => "change that rule, or accept the packets before it; keep the change in the firewall's files".to_owned(),
     }
 }
@@ -357,8 +362,22 @@ fn by_counts(plan: &TracePlan, traces: &Traces, points: &[Point<'_>]) -> Option<
     let found = [in_queue, gap.at_port(traces), setting, gap.counted(traces, plan.is_of_pings())];
     Some(match found.into_iter().flatten().min_by_key(|(_, obstacle)| obstacle.is_guess()) {
         Some((place, obstacle)) => Loss::at(&place, &evidence, obstacle),
-        None => Loss { evidence, cure: format!("{GUESS}: {guess}"), command: None },
+        None => {
+            let is_between_hosts = hook == Hook::Postrouting && gap.seen.has_passed && next.packets == 0;
+            let port = plan.tunnel_port(last.stage.is_reply).filter(|_| is_between_hosts);
+            let cure = port.map_or_else(|| format!("{GUESS}: {guess}"), closed_on_the_way);
+            Loss { evidence, cure, command: None }
+        }
     })
+}
+
+/// Returns the remedy for a tunnel whose packets leave one host, and never reach the other. Both hosts have sent their
+/// traces, so the way between them carries the daemons' own port.
+fn closed_on_the_way(port: u16) -> String {
+    format!(
+        "the daemons reach each other, and {port}/udp does not pass: open that port in the firewall between the hosts, \
+         such as the provider's security group; if it is open there, look for a filter of tc or XDP"
+    )
 }
 
 /// Returns the command that lets the kernel compute the checksums in place of a card.

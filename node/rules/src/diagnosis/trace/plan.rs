@@ -198,6 +198,12 @@ impl TracePlan {
         !self.request.tunnel.is_empty()
     }
 
+    /// Returns the port to which one direction of a tunnel sends. `None`: the plan follows no tunnel.
+    pub(super) fn tunnel_port(&self, is_reply: bool) -> Option<u16> {
+        let receiver: SocketAddr = self.request.tunnel.get(usize::from(!is_reply))?.parse().ok()?;
+        Some(receiver.port())
+    }
+
     /// Returns whether each probe is one packet with one answer, so that the counts of all places must be equal.
     pub(super) fn has_equal_counts(&self) -> bool {
         !self.is_of_tunnel() && !self.request.whole

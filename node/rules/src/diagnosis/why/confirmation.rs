@@ -13,7 +13,7 @@ use pontoon_proto::v1::{
 
 use super::probes::Probing;
 use super::{CallSource, ClusterFacts, Confirmation, ContainerPair, Ends, Question, WalkStep};
-use crate::diagnosis::trace::{Located, TracePlan, Traces, Waypoint, dropping_place};
+use crate::diagnosis::trace::{Located, TracePlan, Traces, Waypoint, dropping_place, is_foreign};
 use crate::diagnosis::way;
 
 /// Size of the packets that each path carries, in bytes (RFC 791). A lower limit is that of a filter.
@@ -159,6 +159,27 @@ impl Confirmation {
         Some(warning(format!("only the start of a connection is tested, and {rules}"), "correct or remove that rule"))
     }
 
+    /// Returns the warning about a NAT rule that leads a container's call to another server, which has answered.
+    fn other_server(&self, traces: &Traces) -> Option<WalkStep> {
+        // The rules of podman and of the CNI plugins lead to the container behind a `-p`.
+        let diverts = |translator: &str| {
+            let chain = translator.split(" (").next().unwrap_or_default().to_ascii_lowercase();
+            is_foreign(translator) && !["netavark", " cni"].iter().any(|engine| chain.contains(engine))
+        };
+        let mut places = self.places(traces).into_iter().filter(|_| self.ends != Ends::Inbound);
+        let (place, trace) = places.find(|(_, trace)| diverts(&trace.translator))?;
+        let destination = &trace.sightings.iter().rfind(|seen| !seen.reply && !seen.wrapped)?.destination;
+
+        let evidence = format!(
+            "the answer comes from {destination}, because chain {} of {} has changed the destination of the call",
+            trace.translator, place.name
+        );
+        Some(warning(
+            evidence,
+            "unless that is intended, limit that NAT rule to its interface or address, or remove it",
+        ))
+    }
+
     /// Returns the warning about clients that the called host treats differently from the node.
     fn other_clients(&self, traces: &Traces) -> Option<WalkStep> {
         let only = format!("only {} is tested as the client", self.probing.client.name);
@@ -256,8 +277,13 @@ impl WalkStep {
     #[doc(hidden)]
     pub fn confirm(&mut self, test: &TestTransferResponse, traces: &Traces) {
         let Some(own) = self.confirmation.take() else { return };
-        let doubts =
-            [own.narrow_path(test, traces), own.proxy(test), own.filtered_data(traces), own.other_clients(traces)];
+        let doubts = [
+            own.narrow_path(test, traces),
+            own.other_server(traces),
+            own.proxy(test),
+            own.filtered_data(traces),
+            own.other_clients(traces),
+        ];
 
         // A failure comes first, and then a warning with a rule, which is more exact than a size.
         match doubts.into_iter().flatten().min_by_key(|step| (!step.fails(), step.message.kind() == StepKind::Path)) {

@@ -90,7 +90,16 @@ impl CalledName<'_> {
         let service = without_number(container);
         let has_service = service.strip_suffix(self.name).is_some_and(|project| project.ends_with(['-', '_']));
 
-        self.is_namesake(container) || (service != container && has_service)
+        self.is_namesake(container) || (service != container && has_service) || self.is_generation(container)
+    }
+
+    /// Returns whether a name is the called name with the mark of a deployment: `app-2`, `app_v2` or `app-blue`.
+    fn is_generation(&self, container: &str) -> bool {
+        let mark = container.strip_prefix(self.name).and_then(|rest| rest.strip_prefix(['-', '_']));
+
+        mark.is_some_and(|mark| {
+            ["blue", "green", "old", "new"].contains(&mark) || mark.trim_start_matches('v').parse::<u64>().is_ok()
+        })
     }
 
     /// The number in a name of Compose does not count: each rolling update raises it, and `down` resets it.

@@ -207,6 +207,14 @@ fn bound_socket(question: &Question, pair: &ContainerPair, port: Port, facts: Op
     }
 
     let evidence = format!("{NOTHING_LISTENS} {port} in {server}");
+    if !facts.stranded.is_empty() {
+        let names = facts.stranded.join(", ");
+        let evidence = format!("{evidence}, whose restart has taken the network from {names}");
+        let restart = facts.stranded.iter().fold(ShellCommand::new("docker restart"), ShellCommand::arg);
+        let cure = "restart the containers that share its network";
+        return WalkStep::failure(kind, evidence, cure).run(&server.node, restart);
+    }
+
     let number = match nearest_port(pair, port, facts) {
         Some(number) if !server.endpoint.is_host() => number,
         _ => return WalkStep::failure(kind, evidence, "read the server's log, and start the server"),

@@ -2,7 +2,7 @@
 
 use pontoon_model::id::NodeId;
 use pontoon_model::port::{Port, Protocol};
-use pontoon_proto::v1::{ProbeQuestion, ProbeResult};
+use pontoon_proto::v1::{Finding, ProbeQuestion, ProbeResult, StepKind};
 
 use super::probes::{self, Probing};
 use super::{ClusterFacts, FollowUp, WalkStep};
@@ -57,6 +57,20 @@ impl DaemonCall {
 }
 
 impl WalkStep {
+    /// Returns whether the step has failed on the way between two hosts.
+    #[doc(hidden)]
+    pub fn fails_between_hosts(&self) -> bool {
+        self.fails() && (self.silent_node.is_some() || self.message.kind() == StepKind::Tunnel)
+    }
+
+    /// Replaces such a step with the finding of `doctor` about a lost address of the asking node. Without the address,
+    /// each other host looks dead, and the tunnel's packets go astray.
+    #[doc(hidden)]
+    pub fn blame_address(&mut self, lost: &Finding, node: &str) {
+        let evidence = format!("on {node}, {}", lost.evidence);
+        *self = Self::failure(StepKind::Host, evidence, format!("on {node}: {}", lost.cure));
+    }
+
     /// Adds the result of a [`DaemonCall`] to the step about a silent host. Only a certain cause replaces the cure.
     #[doc(hidden)]
     pub fn explain_silence(&mut self, call: Self) {
@@ -72,14 +86,12 @@ impl WalkStep {
         }
 
         self.message.evidence += &format!("; {}", found.evidence);
-        self.message.cure = if found.cure.starts_with(GUESS) {
-            format!(
-                "{}; {}; if that host runs, repeat this command there to trace its firewall",
-                self.message.cure, found.cure
-            )
-        } else {
-            found.cure
-        };
+        self.message.cure =
+            if found.cure.starts_with(GUESS) { format!("{}; {}", self.message.cure, found.cure) } else { found.cure };
+        if found.commands.is_empty() {
+            self.message.cure +=
+                "; if that host runs, it may have a new address or a firewall: repeat this command there";
+        }
 
         let opens_port = found.commands.iter().any(|command| command.line.contains("port"));
         if opens_port && !self.message.cure.contains(ALL_PORTS) {

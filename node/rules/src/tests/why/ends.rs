@@ -251,6 +251,14 @@ fn the_address_of_a_renamed_project_is_a_warning() {
 }
 
 #[test]
+fn the_address_of_an_earlier_deployment_is_a_warning() {
+    for (name, warns) in [("db-1", true), ("db_v2", true), ("db-blue", true), ("db-admin", false), ("db2", false)] {
+        let summary = with_lease(left_by(name, 11), 30).answer().summary;
+        assert_eq!(summary.contains("has changed its address from 10.0.1.9"), warns, "{name}: {summary}");
+    }
+}
+
+#[test]
 fn the_history_names_the_last_holder_of_an_unused_address() {
     let connection = Connection { to: "10.0.1.9", ..Connection::working() };
     let mut step = connection.find_pairs().unwrap_err();

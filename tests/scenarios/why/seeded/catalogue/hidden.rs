@@ -9,7 +9,7 @@ const ECHO: &str = "test $(head -c 9000 /dev/zero | nc 198.51.100.10 80 | head -
 const LONG: &str = "wget -qO- --header \"Padding: $(seq -s x 300)\" http://db/hostname";
 
 pub(super) fn all() -> Vec<Fault> {
-    [of_sizes(), of_other_clients(), of_programs(), of_ports(), of_kernels(), of_sites()].concat()
+    [of_sizes(), of_other_clients(), of_programs(), of_ports(), of_kernels(), of_sites(), of_changes()].concat()
 }
 
 impl Fault {
@@ -201,5 +201,31 @@ fn of_sites() -> Vec<Fault> {
         fault("a ban in iptables-legacy", "outside h2:8080", "FORWARD of iptables-legacy", "h2# iptables-legacy -I FORWARD -s 203.0.113.0/24 -j DROP")
         .doubt()
         .by_hand("lift its ban", "h2# iptables-legacy -D FORWARD 1"),
+    ]
+}
+
+/// Faults that follow a change elsewhere, while the client or the server goes on as before.
+fn of_changes() -> Vec<Fault> {
+    vec![
+        fault("a provider's firewall without the tunnel's port", "web db:80", "do not reach host h2", "lan# nft 'table bridge planted { chain c { type filter hook forward priority 0; udp dport 4789 drop; }; }'")
+        .by_hand("4789/udp does not pass", "lan# nft delete table bridge planted"),
+        fault("a host with a new address", "web db:80", "192.168.140.201 is on no interface", "h2# ip address del 192.168.140.201/24 dev ens33 && ip address add 192.168.140.211/24 dev ens33")
+        .by_hand("pontoon node move --advertise 192.168.140.211", "h2# ip address del 192.168.140.211/24 dev ens33 && ip address add 192.168.140.201/24 dev ens33
+             h2# ip route add default via 192.168.140.1")
+        .asked(1),
+        fault("a restarted owner of a shared network", "web SRV:80", "has taken the network from CLI", "h2# docker run -d --name SRV --net app IMAGE
+             h2# docker run -d --stop-timeout 0 --name CLI --net container:SRV SERVER
+             h1# until docker exec web wget -qO- SRV/hostname
+             h2# docker restart -t 0 SRV"),
+        fault("a redirection to a live server", "web 198.51.100.10:80", "has changed the destination of the call", "h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /tmp
+             h1# iptables -t nat -A PREROUTING -p tcp --dport 80 -j REDIRECT --to-ports 8088")
+        .fetch("wget -qO- 198.51.100.10/hostname")
+        .doubt()
+        .by_hand("limit that NAT rule", "h1# iptables -t nat -D PREROUTING -p tcp --dport 80 -j REDIRECT --to-ports 8088"),
+        fault("an allow-list with the port before NAT", "outside h2:8080", "chain ip filter DOCKER-USER", "h2# docker run -d --name SRV --net app -p 8081:80 SERVER
+             h2# iptables -I DOCKER-USER -i ens33 -m conntrack --ctstate NEW -j DROP
+             h2# iptables -I DOCKER-USER -i ens33 -p tcp --dport 8080 -j RETURN")
+        .undo("h1# ! docker run --rm --net host IMAGE timeout 2 wget -qO- 192.168.140.201:8081/hostname
+             h2# iptables -F DOCKER-USER"),
     ]
 }

@@ -12,7 +12,13 @@ use crate::diagnosis::trace::{Dropped, Headers, Hook};
 impl Filters {
     /// Returns the commands that accept packets like the dropped probes. Empty: no tool can name the chain.
     pub fn opening(&self, dropped: &Dropped, names: &KernelNames) -> Vec<ShellCommand> {
-        let terms = rules(dropped, names);
+        self.opening_behind_nat(dropped, names, None)
+    }
+
+    /// As [`Self::opening`]. `called`: the port of the probes before NAT has changed their destination.
+    #[doc(hidden)]
+    pub fn opening_behind_nat(&self, dropped: &Dropped, names: &KernelNames, called: Option<u16>) -> Vec<ShellCommand> {
+        let terms = rules(dropped, names, called);
         let is_filtered_link = names.is_host_link(&dropped.headers.incoming);
         self.accepting(dropped, &terms, is_filtered_link)
     }
@@ -156,7 +162,7 @@ impl Filters {
 }
 
 /// Returns narrow rules that survive a new address of a container, where that is safe.
-fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Vec<Term>> {
+fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames, called: Option<u16>) -> Vec<Vec<Term>> {
     let Headers { source, destination, incoming, outgoing, .. } = headers;
     let (from_port, to_port) = match headers.protocol {
         Some(protocol) => (
@@ -183,7 +189,11 @@ fn rules(Dropped { spot, headers, .. }: &Dropped, names: &KernelNames) -> Vec<Ve
         if spot.is_reply {
             return vec![vec![there, Term::Established]];
         }
-        return vec![vec![there, to_port], vec![back, Term::Established]];
+
+        // Other containers on an engine's bridge can have the same port behind another `-p`, which must stay closed.
+        let published = called.filter(|_| headers.protocol.is_some() && is_bridge(outgoing) && !is_inner(incoming));
+        let request = [there, to_port].into_iter().chain(published.map(Term::Called)).collect();
+        return vec![request, vec![back, Term::Established]];
     }
 
     let is_inbound = spot.hook.is_inbound();
@@ -236,7 +246,7 @@ fn with_ufw(hook: Hook, terms: &[Term], is_denied: bool) -> Option<ShellCommand>
                 ["to", "any", "port", &port.number.to_string(), "proto", &port.protocol.to_string()].map(str::to_owned),
             ),
             Term::From(address) => words.extend(["from".to_owned(), address.to_string()]),
-            Term::To(_) | Term::FromPort(_) | Term::Ping(_) | Term::Established => return None,
+            Term::To(_) | Term::FromPort(_) | Term::Called(_) | Term::Ping(_) | Term::Established => return None,
         }
     }
 

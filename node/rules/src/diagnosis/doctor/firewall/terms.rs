@@ -22,6 +22,8 @@ pub(super) enum Term {
     FromPort(Port),
     /// Destination port.
     ToPort(Port),
+    /// Destination port before NAT. It must follow a term with the protocol.
+    Called(u16),
     /// The name of ICMP in one family.
     Ping(&'static str),
     /// The packet belongs to a tracked connection.
@@ -38,6 +40,7 @@ pub(super) fn with_iptables(mut command: ShellCommand, terms: &[Term]) -> ShellC
             Term::To(address) => command.option("-d", address),
             Term::FromPort(port) => command.option("-p", port.protocol).option("--sport", port.number),
             Term::ToPort(port) => command.option("-p", port.protocol).option("--dport", port.number),
+            Term::Called(port) => command.words("-m conntrack").option("--ctorigdstport", port),
             Term::Ping(icmp) => command.option("-p", icmp),
             Term::Established => command.words("-m conntrack --ctstate ESTABLISHED,RELATED"),
         };
@@ -55,6 +58,7 @@ pub(super) fn with_nft(mut command: ShellCommand, terms: &[Term]) -> Option<Shel
             Term::To(address) => command.words(if address.is_ipv4() { "ip" } else { "ip6" }).option("daddr", address),
             Term::FromPort(port) => command.value(port.protocol).option("sport", port.number),
             Term::ToPort(port) => command.value(port.protocol).option("dport", port.number),
+            Term::Called(port) => command.option("ct original proto-dst", port),
             Term::Ping(icmp) => command.option("meta l4proto", icmp),
             Term::Established => command.words("ct state established,related"),
         };

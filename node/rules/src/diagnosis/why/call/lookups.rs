@@ -9,19 +9,26 @@ use pontoon_proto::v1::{
 };
 
 use crate::diagnosis::trace::Stage;
+use crate::diagnosis::why::hosts::docker;
 use crate::diagnosis::why::names::{DNS_PORT, HOST_NAMES, RESOLVER, RESOLVER_CURE, foreign_server};
 use crate::diagnosis::why::probes::{self, Probing};
 use crate::diagnosis::why::{ClusterFacts, End, Question, WalkStep};
 
 /// Returns the first server behind Docker's resolver. Docker 26 and later list them in a comment of `/etc/resolv.conf`.
+/// `of_host`: the servers that the host has now.
 #[doc(hidden)]
-pub fn first_upstream(resolv_conf: &str) -> Option<Upstream> {
+pub fn first_upstream(resolv_conf: &str, of_host: &[IpAddr]) -> Option<Upstream> {
     let listed = resolv_conf.lines().find_map(|line| line.strip_prefix("# ExtServers: ["))?;
     let first = listed.split([' ', ']']).next()?;
-    let of_host = first.strip_prefix("host(").and_then(|rest| rest.strip_suffix(')'));
-    let address: IpAddr = of_host.unwrap_or(first).parse().ok()?;
+    let by_host = first.strip_prefix("host(").and_then(|rest| rest.strip_suffix(')'));
+    let address: IpAddr = by_host.unwrap_or(first).parse().ok()?;
 
-    Some(Upstream { address: address.to_string(), is_asked_by_host: of_host.is_some() })
+    // Docker copies the host's servers only at a container's start, unless `--dns` overrides them.
+    let overrides = resolv_conf.lines().find_map(|line| line.strip_prefix("# Overrides: "));
+    let is_outdated = overrides.is_some_and(|list| !list.contains("nameservers")) && !of_host.contains(&address);
+    let replacements = of_host.iter().filter(|_| is_outdated).map(IpAddr::to_string).collect();
+
+    Some(Upstream { address: address.to_string(), is_asked_by_host: by_host.is_some(), replacements })
 }
 
 impl End {
@@ -90,6 +97,19 @@ impl ClusterFacts<'_> {
         let upstream = repeated.upstream.as_ref()?;
         let server: IpAddr = upstream.address.parse().ok()?;
         let evidence = format!("the resolver of {client} passes {name} to the name server {server}, which fails");
+        if !upstream.replacements.is_empty() {
+            let evidence = format!(
+                "{evidence}; the container has that server since its start, and its host now has {}",
+                upstream.replacements.join(", ")
+            );
+            let step = WalkStep::failure(
+                StepKind::Name,
+                evidence,
+                "restart the container, which then gets the host's servers",
+            );
+            return Some(docker(step, "restart", &client.endpoint, &client.node));
+        }
+
         let cure = "repair that name server, or give the container another one with dns:";
         let step = WalkStep::failure(StepKind::Name, evidence, cure);
         if server.is_loopback() {
@@ -126,8 +146,19 @@ mod tests {
             ("# ExtServers: []", None),
             ("nameserver 192.0.2.1", None),
         ] {
-            let found = first_upstream(file);
+            let found = first_upstream(file, &[]);
             assert_eq!(found.as_ref().map(|found| (&*found.address, found.is_asked_by_host)), expected);
+        }
+    }
+
+    #[test]
+    fn only_a_server_from_the_host_can_be_outdated() {
+        for (server, overrides, is_outdated) in
+            [("192.0.2.1", "", true), ("192.0.2.2", "", false), ("192.0.2.1", "nameservers", false)]
+        {
+            let file = format!("# ExtServers: [host({server})]\n# Overrides: [{overrides}]");
+            let found = first_upstream(&file, &[[192, 0, 2, 2].into()]).unwrap();
+            assert_eq!(found.replacements == ["192.0.2.2"], is_outdated, "{file}");
         }
     }
 }
