@@ -278,7 +278,7 @@ RELEASE_FLAGS = --remap-path-prefix=$(or $(CARGO_HOME),$(HOME)/.cargo)=/cargo --
 RELEASE_FLAGS += -C relro-level=partial -C link-arg=-Wl,-z,now
 
 # Kernels for aarch64 have pages of up to 64 KiB, and jemalloc must know the largest size.
-RELEASE_BUILD = RUSTFLAGS="$(RELEASE_FLAGS)" MAKEFILES="$(CURDIR)/packaging/jemalloc.mk" \
+RELEASE_BUILD = RUSTFLAGS="$(RELEASE_FLAGS)" \
   $(foreach libc,GNU MUSL,AARCH64_UNKNOWN_LINUX_$(libc)_JEMALLOC_SYS_WITH_LG_PAGE=16) \
   $(CARGO) build --locked --release --package pontoon-node --package pontoon-cli
 

@@ -1,4 +1,4 @@
-# Release builds add this file to the Makefile of jemalloc, to omit work that Rust does not need.
+# tests/cargo.sh adds this file to the Makefile of jemalloc, to omit work that Rust does not need.
 
 # Rust links only the position-independent objects.
 override C_OBJS :=

@@ -56,5 +56,5 @@ locked() {
 
 locked restore
 # The compiler allocates with jemalloc, and is faster with huge pages. The workspace's programs ignore this variable.
-MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} cargo "$@"
+MALLOC_CONF=${MALLOC_CONF:-thp:always,metadata_thp:always} MAKEFILES=$root/packaging/jemalloc.mk cargo "$@"
 locked save
