@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{IpAddr, Ipv4Addr, TcpListener};
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, TcpListener, UdpSocket};
 
 use anyhow::{Context, Result, ensure};
 use hickory_proto::rr::RecordType;
@@ -153,6 +153,44 @@ fn a_nat_rule_for_port_53_holds_in_an_audit_and_is_named_under_enforce() -> Resu
         call.add()?;
         opens(&netns, ROUTER, ANSWERED.into())?;
         is_quiet(cluster, 0)
+    })
+}
+
+#[test]
+fn a_late_answer_causes_no_error_for_a_server_that_has_not_seen_the_query() -> Result<()> {
+    // The raw fields are the source port of the quoted datagram.
+    const COUNTERS: &str = "table inet errors { counter made {}; counter sent {};
+        chain made { type filter hook output priority -400
+            meta l4proto icmp @th,224,16 53 counter name made; meta l4proto icmpv6 @th,384,16 53 counter name made; }
+        chain sent { type filter hook postrouting priority 0
+            meta l4proto icmp @th,224,16 53 counter name sent; meta l4proto icmpv6 @th,384,16 53 counter name sent; }
+    }";
+
+    with_far_side(&[EngineKind::NEWEST], |cluster, _| {
+        cluster.cli(0).run("network create shop --ipv6 --label pontoon.egress=audit")?;
+        let netns = start(cluster.engine(0), "api", "--net none", "")?;
+        cluster.cni(&Container { name: "api".to_owned(), netns: netns.clone(), host: 0 }, "shop").add()?;
+        netns.run("nft", &[COUNTERS])?;
+        let counts = |counter: &str, packets: usize| {
+            let listed = netns.run("nft", &[&format!("list counter inet errors {counter}")])?;
+            ensure!(listed.contains(&format!("packets {packets} ")), "{listed}");
+            Ok(())
+        };
+
+        let query = question(NAME, RecordType::A)?.to_vec()?;
+        let ends: [(IpAddr, IpAddr); 2] = [
+            (Ipv4Addr::UNSPECIFIED.into(), OUTSIDE.into()),
+            (Ipv6Addr::UNSPECIFIED.into(), Ipv6Addr::LOCALHOST.into()),
+        ];
+        for (any, server) in ends {
+            // A socket with another peer refuses the answer as a closed socket does, and without a race.
+            let socket = netns.enter(|| Ok(UdpSocket::bind((any, 0))?))?;
+            socket.connect((server, 9))?;
+            socket.send_to(&query, (server, 53))?;
+        }
+
+        wait_for("an error for each answer", SOON, || counts("made", ends.len()))?;
+        counts("sent", 0)
     })
 }
 

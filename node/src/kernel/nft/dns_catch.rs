@@ -15,6 +15,13 @@
 //! ```text
 //! probe:     FAMILY udp dport 53, forwarded, empty:                            dnat to ADDRESS:9
 //! ```
+//!
+//! An answer for a closed socket causes an ICMP error. The error is in no zone, so NAT would not lead it to the daemon.
+//! It would go to a name server that has never seen the query:
+//!
+//! ```text
+//! select:    FAMILY port unreachable, about a datagram from port 53:           drop
+//! ```
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
@@ -64,6 +71,13 @@ const IPV6_DESTINATION: i32 = 24;
 const DESTINATION_PORT: i32 = 2;
 const UDP_LENGTH: i32 = 4;
 const DNS_FLAGS: i32 = 10;
+// Offsets of the quoted source port in an ICMP error. The daemon's answers have no IP options.
+const QUOTED_IPV4_PORT: i32 = 8 + 20;
+const QUOTED_IPV6_PORT: i32 = 8 + 40;
+
+// Type and code of the error "port unreachable".
+const ICMP_NO_PORT: [u8; 2] = [3, 3];
+const ICMPV6_NO_PORT: [u8; 2] = [1, 4];
 
 /// Selects the response bit, the opcode, "recursion desired", and the numbers of questions and answers in a DNS header.
 const STUB_QUERY_MASK: [u8; 6] = [0xf9, 0, 0xff, 0xff, 0xff, 0xff];
@@ -77,6 +91,8 @@ const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: i32 = 1;
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_HOOK_HOOKNUM: u16 = 1;
 const NFTA_HOOK_PRIORITY: u16 = 2;
+const NFTA_DATA_VERDICT: u16 = 2;
+const NFTA_VERDICT_CODE: u16 = 1;
 const NFTA_CT_DREG: u16 = 1;
 const NFTA_CT_SREG: u16 = 4;
 const IP_CT_DIR_ORIGINAL: u8 = 0;
@@ -118,7 +134,7 @@ impl CatchTable {
         for listener in listeners {
             changes.extend([rule(SELECT, &listener.selection()), rule(TRANSLATE, &listener.translation())]);
             if listener.protocol == Protocol::Udp {
-                changes.push(rule(PROBE, &listener.probe_end()));
+                changes.extend([rule(PROBE, &listener.probe_end()), rule(SELECT, &listener.error_drop())]);
             }
         }
         commit(&mut self.0, &changes)
@@ -289,6 +305,23 @@ impl CatchListener {
         rule
     }
 
+    fn error_drop(self) -> Vec<DefaultNla> {
+        let (protocol, no_port, quoted_port) = match self.address {
+            SocketAddr::V4(_) => (libc::IPPROTO_ICMP, ICMP_NO_PORT, QUOTED_IPV4_PORT),
+            SocketAddr::V6(_) => (libc::IPPROTO_ICMPV6, ICMPV6_NO_PORT, QUOTED_IPV6_PORT),
+        };
+
+        vec![
+            meta(libc::NFT_META_L4PROTO),
+            compare(libc::NFT_CMP_EQ, &[protocol as u8]),
+            payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, 0, no_port.len()),
+            compare(libc::NFT_CMP_EQ, &no_port),
+            payload(libc::NFT_PAYLOAD_TRANSPORT_HEADER, quoted_port, size_of::<u16>()),
+            compare(libc::NFT_CMP_EQ, &DNS_PORT.to_be_bytes()),
+            drop_packet(),
+        ]
+    }
+
     fn translation(self) -> Vec<DefaultNla> {
         let mut rule = self.port_match();
         rule.extend([
@@ -365,6 +398,11 @@ fn compare(operator: i32, value: &[u8]) -> DefaultNla {
 
 fn constant(register: i32, value: &[u8]) -> DefaultNla {
     expression("immediate", &[number(1, register), data(2, value)])
+}
+
+fn drop_packet() -> DefaultNla {
+    let verdict = nest(NFTA_DATA_VERDICT, &[number(NFTA_VERDICT_CODE, libc::NF_DROP)]);
+    expression("immediate", &[number(1, libc::NFT_REG_VERDICT), nest(2, &[verdict])])
 }
 
 /// Reads the zone with [`NFTA_CT_DREG`], and sets the zone with [`NFTA_CT_SREG`].
