@@ -41,7 +41,7 @@ impl Obstacle {
     /// Returns an obstacle that Docker removes at its start.
     pub(super) fn of_docker(evidence: String) -> Self {
         let cure = "restart Docker, which sets its bridges and rules up again, and then start the containers that have no \
-                    restart policy";
+                    restart policy; if daemon.json has \"iptables\": false, remove that setting first";
         Self::new(evidence, cure, ShellCommand::new("systemctl restart docker"))
     }
 }
@@ -193,6 +193,14 @@ fn dead_hop(way: &Way, route: &CoveringRoute) -> Option<Obstacle> {
         "" => format!("no machine answers for {} on {interface}", way.address),
         _ => format!("the gateway {gateway} of the route to {} does not answer on {interface}", prefix(route)),
     };
+
+    // A network manager can give a default route to each new interface, also to the port of a container.
+    let has_gateway = |other: &CoveringRoute| !other.gateway.is_empty();
+    if gateway.is_empty() && route.prefix.is_empty() && route.table == 0 && in_main_table(way).any(has_gateway) {
+        let evidence = format!("a default route without a gateway leads to {interface}, and {evidence}");
+        let cure = "remove that route, and let the network manager ignore the interface";
+        return Some(Obstacle::new(evidence, cure, delete(way, route)));
+    }
 
     let is_optional = !gateway.is_empty() && route.table == 0 && in_main_table(way).count() > 1;
     Some(if is_optional {

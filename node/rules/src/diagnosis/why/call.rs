@@ -401,7 +401,7 @@ impl Call {
             }
             "connection refused" if self.is_to_host && self.published.is_none() && self.forwarded.is_none() => {
                 "nothing listens on this port of that host, or in a container on a bridge behind it; see pontoon \
-                 publish ls and docker ps"
+                 publish ls and docker ps; Docker ignores the -p of a container whose networks are all internal"
             }
             "connection refused" if !self.is_to_host => {
                 "the machine answers, but no program listens on this port: check the port's number, and that the \

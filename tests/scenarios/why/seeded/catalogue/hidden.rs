@@ -217,6 +217,13 @@ fn of_changes() -> Vec<Fault> {
              h2# docker run -d --stop-timeout 0 --name CLI --net container:SRV SERVER
              h1# until docker exec web wget -qO- SRV/hostname
              h2# docker restart -t 0 SRV"),
+        fault("a name server inside the network's subnet", "CLI pay.example.com:80", "is in the subnet 10.9.0.0/24 of network app", "h1# docker run -d --name CLI --net app --dns 10.9.0.200 IMAGE")
+        .by_hand("another subnet", "h1# docker rm -f CLI
+             h1# docker network create -d pontoon --ipam-driver pontoon --subnet 10.8.0.0/24 NET
+             h1# docker run -d --name CLI --net NET IMAGE")
+        .undo("h1# docker rm -f CLI && docker network rm NET"),
+        fault("a default route on a container's port", "CLI 198.51.100.10:80", "a default route without a gateway", "h1# docker run -d --name CLI --net app IMAGE
+             h1# ip route prepend default dev VETH scope link"),
         fault("a redirection to a live server", "web 198.51.100.10:80", "has changed the destination of the call", "h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /tmp
              h1# iptables -t nat -A PREROUTING -p tcp --dport 80 -j REDIRECT --to-ports 8088")
         .fetch("wget -qO- 198.51.100.10/hostname")
