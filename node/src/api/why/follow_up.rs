@@ -124,6 +124,9 @@ impl Investigation {
                     None => {}
                 }
             }
+            if missing.node.is_none() {
+                Box::pin(self.add_silent_node(step, &answers)).await;
+            }
             return;
         };
 
@@ -131,6 +134,18 @@ impl Investigation {
             Some(question) => self.question = question,
             None => self.with_facts(|facts| missing.explain(step, facts.state, &self.question, run, node)),
         }
+    }
+
+    /// Adds the first node that is down to the step for an unknown name. This host learns of no new container there.
+    async fn add_silent_node(&self, step: &mut WalkStep, answers: &[(Node, v1::InquireResponse)]) {
+        let has_answered = |node: &Node| answers.iter().any(|(other, _)| other.id == node.id);
+        let nodes = self.member.replica().nodes.clone();
+        let mut silent = nodes.values().filter(|node| !node.voter_only && !has_answered(node));
+        let Some((node, outage)) = silent.find_map(|node| Some((node, self.outage(node.id)?))) else { return };
+
+        let mut silence = WalkStep::of_silence(&node.name, outage);
+        self.call_daemon(&mut silence).await;
+        step.add_silent_node(silence, &node.name);
     }
 
     /// Asks the nodes that can have containers, or only one. Warns of the nodes without an answer.

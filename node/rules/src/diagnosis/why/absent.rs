@@ -80,7 +80,9 @@ impl ClusterFacts<'_> {
         let cure = if self.state.node_named(&called.name).is_some() {
             format!("a host of pontoon expose has the name {}.pontoon", called.name)
         } else {
-            "use a name of pontoon ps, or connect the container to such a network".to_owned()
+            "use a name of pontoon ps, or start that container on such a network; Compose skips a service whose profile \
+             is not active"
+                .to_owned()
         };
         WalkStep::failure(StepKind::Name, evidence, cure)
     }
@@ -196,7 +198,7 @@ impl ClusterFacts<'_> {
 }
 
 /// Returns the network on which a name has a meaning.
-fn network_of(found: &Found<'_>) -> Option<NetworkId> {
+pub(super) fn network_of(found: &Found<'_>) -> Option<NetworkId> {
     match found.service {
         Some(service) => Some(service.network),
         None => found.running.first().copied().or(found.stopped).map(|endpoint| endpoint.network),

@@ -18,6 +18,7 @@ use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, Ste
 use self::forwarded::Forwarded;
 pub use self::lookups::first_upstream;
 use self::published::Published;
+use super::absent::network_of;
 use super::probes::{self, Probing};
 use super::{
     ClusterFacts, Comparison, Confirmation, ContainerPair, End, EndAnswer, FollowUp, NoAnswer, Question, WalkStep,
@@ -107,8 +108,11 @@ impl ClusterFacts<'_> {
         };
 
         let to = &question.to;
-        let mut subnets = self.state.networks.values().flat_map(|network| &network.subnets);
-        let is_inside = to.address.is_some_and(|to| subnets.any(|subnet| subnet.cidr.contains(&to)));
+        let has_subnet = |own: &&Endpoint| to.address.is_some_and(|to| self.is_on_link(own, to));
+        // On another network, only a used address counts. The client's calls to the others leave the host.
+        let is_used = to.address.is_some() && self.everywhere(to).any(|found| network_of(&found).is_some());
+        let is_inside = is_used || clients.iter().flatten().any(has_subnet);
+
         let mut interfaces = clients.iter().flatten();
         let calls_host = to.address.is_some_and(|to| interfaces.any(|own| self.has_host_at(own, to)));
         if is_inside && !calls_host || to.node.is_some() {
@@ -129,6 +133,12 @@ impl ClusterFacts<'_> {
             gets_names: gets_names(self.state, endpoint),
         };
         Some(CallSource::Container(Box::new(client)))
+    }
+
+    /// Returns whether an address is in a subnet of an endpoint's network.
+    fn is_on_link(&self, endpoint: &Endpoint, address: IpAddr) -> bool {
+        let network = self.state.networks.get(&endpoint.network);
+        network.is_some_and(|network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address)))
     }
 
     /// Returns whether an address is the gateway at which an endpoint's own host answers.
@@ -400,8 +410,8 @@ impl Call {
                 "the container has no route for this address, as on an --internal network or without --ipv6"
             }
             "connection refused" if self.is_to_host && self.published.is_none() && self.forwarded.is_none() => {
-                "nothing listens on this port of that host, or in a container on a bridge behind it; see pontoon \
-                 publish ls and docker ps; Docker ignores the -p of a container whose networks are all internal"
+                "nothing listens on this port of that host, or only on 127.0.0.1; see ss -ltnp there, pontoon publish ls \
+                 and docker ps; Docker ignores the -p of a container whose networks are all internal"
             }
             "connection refused" if !self.is_to_host => {
                 "the machine answers, but no program listens on this port: check the port's number, and that the \

@@ -226,7 +226,11 @@ impl Confirmation {
             "{} has the variable {variable}, so its HTTP clients call the proxy {proxy}, which this test has bypassed",
             self.probing.client.name
         );
-        let cure = format!("add {} to the container's no_proxy, or ask for the way to the proxy", self.name);
+        let cure = format!(
+            "add {} to the container's no_proxy, or ask for the way to the proxy; BusyBox's wget \
+             ignores no_proxy, and needs -Y off",
+            self.name
+        );
         Some(warning(evidence, &cure))
     }
 

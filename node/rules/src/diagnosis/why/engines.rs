@@ -3,7 +3,7 @@
 use pontoon_model::object::Endpoint;
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
-use pontoon_proto::v1::{ContainerRun, Finding, StepKind};
+use pontoon_proto::v1::{ContainerRun, Finding, StepKind, WhyStep};
 
 use super::question::Called;
 use super::{FollowUp, Missing, Question, WalkStep};
@@ -84,6 +84,18 @@ impl WalkStep {
         self.message.evidence += &format!("; on {node}, {}", failure.evidence);
         self.message.cure =
             format!("if the container belongs on {node}: {}; otherwise {}", failure.cure, self.message.cure);
+    }
+
+    /// Adds a node that may have the container behind an unknown name. `silence`: the step about that node.
+    #[doc(hidden)]
+    pub fn add_silent_node(&mut self, silence: Self, node: &str) {
+        let WhyStep { evidence, cure, mut commands, .. } = silence.message;
+        let own = &mut self.message;
+
+        own.evidence = format!("as far as this host knows, {}; but {evidence}", own.evidence);
+        own.cure = format!("if the container belongs on {node}: {cure}; otherwise {}", own.cure);
+        commands.append(&mut own.commands);
+        own.commands = commands;
     }
 }
 

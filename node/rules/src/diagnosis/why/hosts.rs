@@ -79,6 +79,14 @@ pub(super) fn silent(node: &str, silence: NoAnswer, effect: &str) -> WalkStep {
     }
 }
 
+impl WalkStep {
+    /// Returns the step for a node that has given no answer about its containers.
+    #[doc(hidden)]
+    pub fn of_silence(node: &str, silence: NoAnswer) -> Self {
+        silent(node, silence, "")
+    }
+}
+
 /// Checks whether both containers run, and whether the server is healthy.
 pub(super) fn containers(pair: &ContainerPair, facts: PairFacts<'_>, works: bool) -> WalkStep {
     let [client, server] = &pair.ends;

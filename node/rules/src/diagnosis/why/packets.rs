@@ -16,6 +16,8 @@ const MAX_PORTS: usize = 8;
 
 /// Start of the evidence for a port without a socket.
 const NOTHING_LISTENS: &str = "nothing listens on";
+/// Cure for a container that has no other port to suggest.
+pub(super) const NO_LISTENER_CURE: &str = "read the server's log: the server may still be starting, or it has failed";
 
 /// Returns whether a step has found a socket on the called port.
 pub(super) fn is_listening(step: &WalkStep) -> bool {
@@ -217,7 +219,7 @@ fn bound_socket(question: &Question, pair: &ContainerPair, port: Port, facts: Op
 
     let number = match nearest_port(pair, port, facts) {
         Some(number) if !server.endpoint.is_host() => number,
-        _ => return WalkStep::failure(kind, evidence, "read the server's log, and start the server"),
+        _ => return WalkStep::failure(kind, evidence, NO_LISTENER_CURE),
     };
 
     let other_ports: BTreeSet<u16> = reachable.iter().map(SocketAddr::port).collect();

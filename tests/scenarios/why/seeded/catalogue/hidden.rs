@@ -222,6 +222,13 @@ fn of_changes() -> Vec<Fault> {
              h1# docker network create -d pontoon --ipam-driver pontoon --subnet 10.8.0.0/24 NET
              h1# docker run -d --name CLI --net NET IMAGE")
         .undo("h1# docker rm -f CLI && docker network rm NET"),
+        fault("a server inside the subnet of another network", "web 198.51.100.10:80", "", "h1# pontoon network create NET --subnet 198.51.100.0/24 --wait")
+        .undo("h1# pontoon network rm NET"),
+        fault("a new server behind a closed port of pontoond", "web SRV:80", "not on the port of pontoond", "h1# nft 'table inet planted { chain c { type filter hook input priority 0; tcp dport 7300 drop; tcp sport 7300 drop; }; }'
+             h1# until pontoon status | grep 'not on the port'
+             h2# docker run -d --name SRV --net app SERVER")
+        .by_hand("if the container belongs on h2", "h1# nft delete table inet planted")
+        .asked(0),
         fault("a default route on a container's port", "CLI 198.51.100.10:80", "a default route without a gateway", "h1# docker run -d --name CLI --net app IMAGE
              h1# ip route prepend default dev VETH scope link"),
         fault("a redirection to a live server", "web 198.51.100.10:80", "has changed the destination of the call", "h1# docker run -d --name SRV --net host IMAGE httpd -f -p 8088 -h /tmp

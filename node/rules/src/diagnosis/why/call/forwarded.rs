@@ -168,7 +168,7 @@ impl Forwarded {
         let evidence = format!("nothing listens on {target} in {server}");
         let nearest = reachable.iter().map(SocketAddr::port).min_by_key(|other| other.abs_diff(target.number));
         let Some(number) = nearest else {
-            return WalkStep::failure(kind, evidence, "read the server's log, and start the server");
+            return WalkStep::failure(kind, evidence, packets::NO_LISTENER_CURE);
         };
 
         let mapping = format!("{}:{}", self.port.number, Port { number, ..self.port });
