@@ -165,14 +165,14 @@ fn make_folder() -> Result<(String, PathBuf)> {
 }
 
 impl Lab {
-    /// Creates a lab with 1 to 50 hosts.
+    /// Creates a lab with 1 to 100 hosts.
     ///
     /// # Errors
     ///
     /// The user is not root, or a namespace or link cannot be created.
     pub fn new(hosts: usize) -> Result<Self> {
         ensure!(nix::unistd::geteuid().is_root(), "the lab makes network namespaces: run the tests as root");
-        ensure!((1..=50).contains(&hosts), "a lab has 1 to 50 hosts, not {hosts}");
+        ensure!((1..=100).contains(&hosts), "a lab has 1 to 100 hosts, not {hosts}");
         let (prefix, dir) = make_folder()?;
         let guard = Guard::new(&prefix, &dir)?;
         let netns = |name: &str| Netns::create(&format!("{prefix}-{name}"));
@@ -339,7 +339,8 @@ impl Lab {
     }
 
     fn make_host(&self, index: usize) -> Result<Host> {
-        let last = 200 + u8::try_from(index)?;
+        // The first 50 hosts have the addresses from 200, and the others those from 100.
+        let last = u8::try_from(if index < 50 { 200 + index } else { 50 + index })?;
         let address = Ipv4Addr::new(192, 168, 140, last);
         // Both addresses end in the same digits: 192.168.140.200 and fd00:140::200.
         let address6 = format!("fd00:140::{last}").parse()?;
