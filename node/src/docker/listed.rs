@@ -483,6 +483,7 @@ impl Inspection {
             age_ms: Timestamp::now().as_millisecond().abs_diff(started.as_millisecond()),
             shares_with: self.host_config.network_mode.strip_prefix("container:").unwrap_or_default().to_owned(),
             networks: self.network_settings.networks.keys().cloned().collect(),
+            local_networks: Vec::new(),
             has_old_namespace: false,
             failed_check: self.state.health.failed(),
             dropped_network: self.dropped_network().unwrap_or_default().to_owned(),

@@ -72,6 +72,8 @@ pub(crate) async fn stranded_by(daemon: &Daemon, id: &str) -> Vec<String> {
 
 async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
     let all = engine.list().await.ok()?;
+    let networks = engine.networks().await.ok()?.networks;
+    let is_local = |name: &String| networks.iter().any(|network| network.name == *name && !network.ours);
     let mut runs = Vec::new();
 
     // Only an inspection has the aliases, which the state forgets during a restart.
@@ -84,8 +86,10 @@ async fn search(engine: &Engine, name: &str) -> Option<Vec<ContainerRun>> {
             continue;
         }
 
-        // Name the container whose network namespace this container shares.
         let mut run = found.run();
+        run.local_networks = run.networks.iter().filter(|name| is_local(name)).cloned().collect();
+
+        // Name the container whose network namespace this container shares.
         if let Some(owner) = all.iter().find(|other| other.id == run.shares_with)
             && let Some(owner_name) = owner.names.first()
         {

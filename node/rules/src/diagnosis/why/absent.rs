@@ -69,6 +69,12 @@ impl ClusterFacts<'_> {
             return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
         }
 
+        if let Some(name) = self.longer_name(&called.name) {
+            let cure = format!("a guess: use the name {name}, or create that container with the alias {}", called.name);
+            let corrected = question_with(called.renamed(name));
+            return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
+        }
+
         let has_address = |subnet: &Subnet| called.address.is_some_and(|address| subnet.cidr.contains(&address));
         if let Some(network) = named_networks(self.state).find(|network| network.subnets.iter().any(has_address)) {
             let evidence = format!("{evidence}; the address is in the subnet of network {}", network.name);
@@ -81,7 +87,7 @@ impl ClusterFacts<'_> {
             format!("a host of pontoon expose has the name {}.pontoon", called.name)
         } else {
             "use a name of pontoon ps, or start that container on such a network; Compose skips a service whose profile \
-             is not active"
+             is not active; a name in the host's /etc/hosts needs extra_hosts"
                 .to_owned()
         };
         WalkStep::failure(StepKind::Name, evidence, cure)
@@ -98,6 +104,14 @@ impl ClusterFacts<'_> {
 
         let is_similar = (1..=MAX_EDITS).contains(&edits) && edits * 2 <= unknown.len();
         is_similar.then_some(name)
+    }
+
+    /// Returns the first name of a running container that has the unknown name as a word, as `shop-db-1` has `db`.
+    fn longer_name(&self, unknown: &str) -> Option<&str> {
+        let running = self.state.endpoints.values().filter(|endpoint| endpoint.is_up() && !endpoint.is_spare());
+        let names = running.map(|endpoint| endpoint.name.as_str()).filter(|name| *name != unknown);
+
+        names.filter(|name| name.split(['-', '_']).any(|word| word == unknown)).min()
     }
 
     /// Returns a running container with the name, if the question has named a node.

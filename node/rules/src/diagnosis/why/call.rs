@@ -63,8 +63,8 @@ pub struct Call {
     published: Option<Published>,
     /// Port of `docker run -p` behind the address, if no service has the port.
     forwarded: Option<Forwarded>,
-    /// Step for a refused port whose number `-p` has for the other protocol.
-    other_protocol: Option<WalkStep>,
+    /// Step for a refused port, if a similar `-p` exists.
+    near_miss: Option<WalkStep>,
     /// True if a node has the address.
     is_to_host: bool,
     /// Step that replaces a success, because the probes have not come from outside.
@@ -264,7 +264,7 @@ impl ClusterFacts<'_> {
         let probe = probes::to(address, question.port, reaches_container);
         let probing = Probing { probe: ProbeQuestion { endpoint: client.endpoint(), ..probe }, client, stages, server };
         let unserved = host_port.filter(|_| published.is_none() && forwarded.is_none());
-        let other_protocol = unserved.and_then(|(node, port)| self.for_other_protocol(question, node, address, port));
+        let near_miss = unserved.and_then(|(node, port)| self.near_miss(question, node, address, port));
         Ok(Call {
             confirmation: self.confirmation(question, caller, &probing),
             comparison: self.comparison(question, caller, address).filter(|_| may_leave && owner.is_none()),
@@ -272,7 +272,7 @@ impl ClusterFacts<'_> {
             probing,
             published,
             forwarded,
-            other_protocol,
+            near_miss,
             is_to_host: owner.is_some(),
             is_from_outside,
             doubt,
@@ -398,7 +398,7 @@ impl Call {
         if let Some(step) = self.without_route.as_ref().filter(|_| has_no_route) {
             return step.clone();
         }
-        if let Some(step) = self.other_protocol.as_ref().filter(|_| result.error == "connection refused") {
+        if let Some(step) = self.near_miss.as_ref().filter(|_| result.error == "connection refused") {
             return step.clone();
         }
 

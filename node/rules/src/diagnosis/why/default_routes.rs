@@ -49,7 +49,11 @@ impl ClusterFacts<'_> {
 
         // The first step has the name or the address.
         steps.truncate(1);
-        steps.push(WalkStep::failure(StepKind::Network, evidence, cures.join("; ")));
+        let cure = format!(
+            "if the client's settings have that address, call the server's name; otherwise {}",
+            cures.join("; ")
+        );
+        steps.push(WalkStep::failure(StepKind::Network, evidence, cure));
         steps
     }
 }

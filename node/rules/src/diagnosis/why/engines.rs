@@ -1,6 +1,6 @@
 //! What the engines know of a container that the state lacks, or that does not run.
 
-use pontoon_model::object::Endpoint;
+use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 use pontoon_proto::v1::{ContainerRun, Finding, StepKind, WhyStep};
@@ -8,6 +8,7 @@ use pontoon_proto::v1::{ContainerRun, Finding, StepKind, WhyStep};
 use super::question::Called;
 use super::{FollowUp, Missing, Question, WalkStep};
 use crate::diagnosis::events::has_failed;
+use crate::engine::named_networks;
 
 /// Time after which Docker takes a start for a success, in milliseconds.
 const STABLE_MS: u64 = 10_000;
@@ -181,6 +182,14 @@ fn running(state: &State, question: &Question, run: &ContainerRun, node: &str) -
             .run("", corrected.command());
     }
 
+    if let Some(Network { name: network, .. }) =
+        named_networks(state).find(|own| run.local_networks.contains(&own.name))
+    {
+        let evidence = format!("{name} on {node} is on a local network {network}, and not on the cluster's {network}");
+        let cure = "remove the containers of the local network, and that network; give the network driver: pontoon in \
+                    the compose file, and create the containers again";
+        return WalkStep::failure(StepKind::Network, evidence, cure);
+    }
     if state.networks.values().any(|network| networks.contains(&network.name)) {
         let evidence = format!("{name} runs on {node}, but this node has not learnt of it under that name");
         let cure = format!("ask again, or on {node}; pontoon status there shows whether the host is cut off");

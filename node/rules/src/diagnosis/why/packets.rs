@@ -17,7 +17,8 @@ const MAX_PORTS: usize = 8;
 /// Start of the evidence for a port without a socket.
 const NOTHING_LISTENS: &str = "nothing listens on";
 /// Cure for a container that has no other port to suggest.
-pub(super) const NO_LISTENER_CURE: &str = "read the server's log: the server may still be starting, or it has failed";
+pub(super) const NO_LISTENER_CURE: &str =
+    "read the server's log: the server may still be starting, have failed, or listen only on a Unix socket";
 
 /// Returns whether a step has found a socket on the called port.
 pub(super) fn is_listening(step: &WalkStep) -> bool {

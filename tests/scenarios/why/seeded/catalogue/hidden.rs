@@ -9,7 +9,17 @@ const ECHO: &str = "test $(head -c 9000 /dev/zero | nc 198.51.100.10 80 | head -
 const LONG: &str = "wget -qO- --header \"Padding: $(seq -s x 300)\" http://db/hostname";
 
 pub(super) fn all() -> Vec<Fault> {
-    [of_sizes(), of_other_clients(), of_programs(), of_ports(), of_kernels(), of_sites(), of_changes()].concat()
+    [
+        of_sizes(),
+        of_other_clients(),
+        of_programs(),
+        of_ports(),
+        of_kernels(),
+        of_sites(),
+        of_changes(),
+        of_near_misses(),
+    ]
+    .concat()
 }
 
 impl Fault {
@@ -241,5 +251,35 @@ fn of_changes() -> Vec<Fault> {
              h2# iptables -I DOCKER-USER -i ens33 -p tcp --dport 8080 -j RETURN")
         .undo("h1# ! docker run --rm --net host IMAGE timeout 2 wget -qO- 192.168.140.201:8081/hostname
              h2# iptables -F DOCKER-USER"),
+    ]
+}
+
+/// Faults in which the user means a server that exists, but under a slightly other name or place.
+fn of_near_misses() -> Vec<Fault> {
+    vec![
+        fault("-p on the other host", "outside h1:8080", "opens it only on h2", ""),
+        fault("the container's port in place of the host's", "outside h2:80", "has 0.0.0.0:8080->80/tcp", ""),
+        fault(
+            "a lost alias",
+            "web SRV:80",
+            "is called \"SRV\"",
+            "h2# docker run -d --name shop-SRV-1 --net app SERVER",
+        )
+        .undo("h2# docker rm -f shop-SRV-1"),
+        fault(
+            "a local network with the cluster's name",
+            "CLI SRV:80",
+            "is on a local network NET",
+            "h2# docker network create NET
+             h1# docker network create -d pontoon --ipam-driver pontoon NET
+             h1# docker run -d --name CLI --net NET IMAGE
+             h2# docker run -d --name SRV --net NET SERVER",
+        )
+        .by_hand(
+            "remove the containers of the local network",
+            "h2# docker rm -f SRV && docker network rm NET
+             h2# until docker network inspect NET
+             h2# docker run -d --name SRV --net NET SERVER",
+        ),
     ]
 }

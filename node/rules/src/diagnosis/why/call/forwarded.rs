@@ -10,6 +10,7 @@ use pontoon_proto::v1::{EndFacts, EndQuestion, StepKind};
 use crate::containers::engine_ports::EnginePorts;
 use crate::diagnosis::trace::{Stage, Waypoint};
 use crate::diagnosis::why::ends::EndpointPair;
+use crate::diagnosis::why::question::Called;
 use crate::diagnosis::why::{ClusterFacts, ContainerPair, EndAnswer, PairFacts, Question, WalkStep, packets};
 
 /// Caution about a port without an answer.
@@ -37,10 +38,8 @@ pub(super) struct Forwarded {
 impl ClusterFacts<'_> {
     /// Returns the container behind a port of `-p`. `None`: no container on the cluster's networks has the port.
     pub(super) fn forwarded(&self, question: &Question, node: &Node, address: IpAddr, port: Port) -> Option<Forwarded> {
-        let running = self.state.containers_of_node(node.id).filter(|own| own.is_up() && !self.ended.contains(&own.id));
-        let with_port = running
-            .flat_map(|endpoint| EnginePorts::of(endpoint).map(move |ports| (endpoint, ports)))
-            .filter_map(|(endpoint, ports)| Some((endpoint, ports.target_of(port)?, ports)));
+        let with_port =
+            self.engine_ports(node).filter_map(|(endpoint, ports)| Some((endpoint, ports.target_of(port)?, ports)));
         // Several containers can have the port, each at another address.
         let (server, target, ports) = with_port.max_by_key(|(_, _, ports)| ports.answers_at(address))?;
 
@@ -70,14 +69,50 @@ impl ClusterFacts<'_> {
         Some(Forwarded { binding, port, target, inner, pair, family: Family::of(address), internal })
     }
 
-    /// Returns the failure for a closed port, if `-p` has its number for the other protocol.
-    pub(super) fn for_other_protocol(
-        &self,
-        question: &Question,
-        node: &Node,
-        address: IpAddr,
-        port: Port,
-    ) -> Option<WalkStep> {
+    /// Returns the failure for a closed port, if a similar `-p` exists.
+    pub(super) fn near_miss(&self, question: &Question, node: &Node, address: IpAddr, port: Port) -> Option<WalkStep> {
+        self.for_other_protocol(question, node, address, port)
+            .or_else(|| self.at_other_port(question, node, port))
+            .or_else(|| self.on_other_host(question, node, port))
+    }
+
+    /// Returns the running containers of a node, with each range of their `-p`.
+    fn engine_ports(&self, node: &Node) -> impl Iterator<Item = (&Endpoint, EnginePorts)> {
+        let running = self.state.containers_of_node(node.id).filter(|own| own.is_up() && !self.ended.contains(&own.id));
+        running.flat_map(|endpoint| EnginePorts::of(endpoint).map(move |ports| (endpoint, ports)))
+    }
+
+    /// Returns the failure for a container's port that has another number on the host.
+    fn at_other_port(&self, question: &Question, node: &Node, port: Port) -> Option<WalkStep> {
+        let (server, ports) = self.engine_ports(node).find(|(_, ports)| ports.leads_to(port))?;
+        let number = ports.ports.start().checked_add(port.number - ports.targets.start())?;
+
+        let evidence = format!("{port} is refused on {}, and -p of container {} has {ports}", node.name, server.name);
+        let cure =
+            format!("if that is the right server, call {number}, or create it again with -p {}:{port}", port.number);
+        let corrected = Question { port: Some(Port { number, ..port }), ..question.clone() };
+        Some(WalkStep::failure(StepKind::Service, evidence, cure).run("", corrected.command()))
+    }
+
+    /// Returns the failure for a port that `-p` has on another host.
+    fn on_other_host(&self, question: &Question, node: &Node, port: Port) -> Option<WalkStep> {
+        let (host, server) = self.state.nodes.values().filter(|other| other.id != node.id).find_map(|other| {
+            let (server, _) = self.engine_ports(other).find(|(_, ports)| ports.target_of(port).is_some())?;
+            Some((&other.name, &server.name))
+        })?;
+
+        let evidence =
+            format!("{port} is refused on {}, and -p of container {server} opens it only on {host}", node.name);
+        let cure =
+            format!("if that is the right server, call {host}; the label pontoon.publish opens a port on all hosts");
+        let to = Called { name: host.clone(), address: None, node: None };
+        Some(
+            WalkStep::failure(StepKind::Service, evidence, cure).run("", Question { to, ..question.clone() }.command()),
+        )
+    }
+
+    /// Returns the failure for a port whose number `-p` has for the other protocol.
+    fn for_other_protocol(&self, question: &Question, node: &Node, address: IpAddr, port: Port) -> Option<WalkStep> {
         let protocol = if port.protocol == Protocol::Tcp { Protocol::Udp } else { Protocol::Tcp };
         let other = self.forwarded(question, node, address, Port { protocol, ..port })?;
 
