@@ -3,7 +3,7 @@
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_rules::diagnosis::doctor::Severity;
-use pontoon_rules::diagnosis::why::{FollowUp, Missing, WalkStep};
+use pontoon_rules::diagnosis::why::{FollowUp, Missing, NoAnswer, WalkStep};
 use pontoon_store::model::object::Node;
 
 use super::{FACTS_TIMEOUT, Investigation};
@@ -139,13 +139,17 @@ impl Investigation {
     /// Adds the first node that is down to the step for an unknown name. This host learns of no new container there.
     async fn add_silent_node(&self, step: &mut WalkStep, answers: &[(Node, v1::InquireResponse)]) {
         let has_answered = |node: &Node| answers.iter().any(|(other, _)| other.id == node.id);
-        let nodes = self.member.replica().nodes.clone();
-        let mut silent = nodes.values().filter(|node| !node.voter_only && !has_answered(node));
-        let Some((node, outage)) = silent.find_map(|node| Some((node, self.outage(node.id)?))) else { return };
+        let outages = self.member.paths().outages();
+        let silent = outages.into_iter().find_map(|(id, outage)| {
+            let state = self.member.replica();
+            let node = state.nodes.get(&id).filter(|node| !node.voter_only && !has_answered(node))?;
+            Some((node.name.clone(), outage))
+        });
+        let Some((node, outage)) = silent else { return };
 
-        let mut silence = WalkStep::of_silence(&node.name, outage);
+        let mut silence = WalkStep::of_silence(&node, NoAnswer::Outage(outage));
         self.call_daemon(&mut silence).await;
-        step.add_silent_node(silence, &node.name);
+        step.add_silent_node(silence, &node);
     }
 
     /// Asks the nodes that can have containers, or only one. Warns of the nodes without an answer.

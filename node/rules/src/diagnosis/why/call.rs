@@ -11,6 +11,7 @@ mod restricted;
 
 use std::net::IpAddr;
 
+use ipnet::IpNet;
 use pontoon_model::id::NodeId;
 use pontoon_model::object::{Endpoint, Node, NodeState};
 use pontoon_proto::v1::{EndQuestion, ProbeQuestion, ProbeResult, Resolution, StepKind};
@@ -108,7 +109,7 @@ impl ClusterFacts<'_> {
         };
 
         let to = &question.to;
-        let has_subnet = |own: &&Endpoint| to.address.is_some_and(|to| self.is_on_link(own, to));
+        let has_subnet = |own: &&Endpoint| to.address.is_some_and(|to| self.subnet_with(own, to).is_some());
         // On another network, only a used address counts. The client's calls to the others leave the host.
         let is_used = to.address.is_some() && self.everywhere(to).any(|found| network_of(&found).is_some());
         let is_inside = is_used || clients.iter().flatten().any(has_subnet);
@@ -135,10 +136,11 @@ impl ClusterFacts<'_> {
         Some(CallSource::Container(Box::new(client)))
     }
 
-    /// Returns whether an address is in a subnet of an endpoint's network.
-    fn is_on_link(&self, endpoint: &Endpoint, address: IpAddr) -> bool {
-        let network = self.state.networks.get(&endpoint.network);
-        network.is_some_and(|network| network.subnets.iter().any(|subnet| subnet.cidr.contains(&address)))
+    /// Returns the name of an endpoint's network, and its subnet that has an address.
+    fn subnet_with(&self, endpoint: &Endpoint, address: IpAddr) -> Option<(&str, IpNet)> {
+        let network = self.state.networks.get(&endpoint.network)?;
+        let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(&address))?;
+        Some((network.name.as_str(), subnet.cidr))
     }
 
     /// Returns whether an address is the gateway at which an endpoint's own host answers.

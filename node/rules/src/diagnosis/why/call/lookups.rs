@@ -3,7 +3,6 @@
 
 use std::net::IpAddr;
 
-use ipnet::IpNet;
 use pontoon_model::policy::PolicyMode;
 use pontoon_proto::v1::{
     JudgeEgressResponse, Level, RepeatLookupRequest, RepeatLookupResponse, Resolution, StepKind, Upstream,
@@ -111,7 +110,8 @@ impl ClusterFacts<'_> {
             return Some(docker(step, "restart", &client.endpoint, &client.node));
         }
 
-        if let Some((network, subnet)) = self.own_subnet_with(client, server).filter(|_| !upstream.is_asked_by_host) {
+        let own_subnet = self.interfaces(&client.endpoint).into_iter().find_map(|own| self.subnet_with(own, server));
+        if let Some((network, subnet)) = own_subnet.filter(|_| !upstream.is_asked_by_host) {
             let evidence = format!("{evidence}; that address is in the subnet {subnet} of network {network}");
             let cure = format!(
                 "if the name server is outside {network}, the network hides it: create the network with another subnet; \
@@ -141,15 +141,6 @@ impl ClusterFacts<'_> {
         let mut subnets = self.state.networks.values().flat_map(|network| &network.subnets);
         let is_outside = !subnets.any(|subnet| subnet.cidr.contains(&server));
         Some(step.followed_by(is_outside.then(|| probing.trace_with_answers())))
-    }
-
-    /// Returns the name and the subnet of the client's network that has an address.
-    fn own_subnet_with(&self, client: &End, address: IpAddr) -> Option<(&str, IpNet)> {
-        self.interfaces(&client.endpoint).into_iter().find_map(|own| {
-            let network = self.state.networks.get(&own.network)?;
-            let subnet = network.subnets.iter().find(|subnet| subnet.cidr.contains(&address))?;
-            Some((network.name.as_str(), subnet.cidr))
-        })
     }
 }
 
