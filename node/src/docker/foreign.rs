@@ -75,10 +75,9 @@ fn of_other_drivers(networks: &[SeenNetwork]) -> BTreeSet<IpNet> {
 /// Returns the subnets of Pontoon's networks that the cluster lacks: false pools without a placeholder, and the networks
 /// of an earlier cluster that stay because they have containers.
 fn unknown_to_cluster(state: &State, me: NodeId, seen: &SeenEngine) -> BTreeSet<IpNet> {
-    let attachments = seen.containers.iter().flat_map(|container| &container.attachments);
-    let used: BTreeSet<&String> = attachments.map(|attachment| &attachment.network).collect();
+    let attachments = || seen.containers.iter().flat_map(|container| &container.attachments);
+    let stays = |id: &String| state.network_of_engine(me, id).is_some() || attachments().any(|own| own.network == *id);
 
-    let stays = |id: &String| used.contains(id) || state.network_of_engine(me, id).is_some();
     let networks = seen.networks.iter().filter(|network| network.ours && stays(&network.id));
     networks.flat_map(listed_subnets).filter(|subnet| state.network_with_subnet(*subnet).is_none()).collect()
 }

@@ -287,6 +287,7 @@ async fn run(member: Arc<Member>, names: Arc<Dns>, task: Task) {
         missing: BTreeMap::new(),
         clients: Vec::new(),
         wanted: EndpointsByNamespace::new(),
+        outdated: BTreeSet::new(),
         seals: Seals::default(),
         checks: 0,
         connections: 0,
@@ -369,6 +370,8 @@ struct ServedContainers {
     /// The content of `wanted`, sorted by endpoint. This form is much cheaper to derive and to compare.
     clients: Vec<(EndpointId, String)>,
     wanted: EndpointsByNamespace,
+    /// Namespaces in which `containers` and `missing` may differ from `wanted`.
+    outdated: BTreeSet<String>,
     seals: Seals,
     /// Number of checks so far.
     checks: usize,
@@ -488,18 +491,19 @@ impl ServedContainers {
             debug!(netns, "the socket of Docker's resolver is gone");
             if let Some(container) = self.containers.remove(&netns) {
                 container.program.unpin();
+                self.outdated.insert(netns);
             }
         }
     }
 
-    /// Updates `wanted`, and returns whether it has changed.
-    fn update_wanted(&mut self) -> bool {
+    /// Updates `wanted`, and marks the changed namespaces as outdated.
+    fn update_wanted(&mut self) {
         let (view, ended) = self.member.view_with_ended();
         let joined = self.member.local_endpoints.joined(&view);
 
         let clients = clients(&view, &ended, self.member.node(), &joined);
         if self.clients.iter().map(|(id, netns)| (*id, netns.as_str())).eq(clients.iter().copied()) {
-            return false;
+            return;
         }
 
         let is_gone = |(id, netns): &mut (EndpointId, String)| clients.binary_search(&(*id, netns)).is_err();
@@ -507,6 +511,7 @@ impl ServedContainers {
             if self.wanted.get_mut(&netns).is_some_and(|endpoints| endpoints.remove(&id) && endpoints.is_empty()) {
                 self.wanted.remove(&netns);
             }
+            self.outdated.insert(netns);
         }
 
         // Both lists are sorted, and the new list has each entry of the old one by now.
@@ -514,33 +519,30 @@ impl ServedContainers {
             if self.clients.get(position).is_none_or(|(own, at)| *own != id || at != netns) {
                 self.clients.insert(position, (id, netns.to_owned()));
                 self.wanted.entry(netns.to_owned()).or_default().insert(id);
+                self.outdated.insert(netns.to_owned());
             }
         }
-        true
     }
 
     /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
     fn follow(&mut self) {
-        let has_changed = self.update_wanted();
+        self.update_wanted();
         self.seals.follow(&self.member, &self.clients, &self.names);
 
-        // A check can have ended the service of a namespace that is still wanted.
-        if !has_changed && self.wanted.len() == self.containers.len() + self.missing.len() {
-            return;
-        }
-
-        let wanted = &self.wanted;
-        for (_, unwanted) in self.containers.extract_if(.., |netns, _| !wanted.contains_key(netns)) {
-            unwanted.program.unpin();
-        }
-        self.missing.retain(|netns, _| wanted.contains_key(netns));
-
         let now = Instant::now();
-        for (netns, endpoints) in wanted {
-            if let Some(container) = self.containers.get(netns) {
+        for netns in std::mem::take(&mut self.outdated) {
+            let Some(endpoints) = self.wanted.get(&netns) else {
+                self.missing.remove(&netns);
+                if let Some(unwanted) = self.containers.remove(&netns) {
+                    unwanted.program.unpin();
+                }
+                continue;
+            };
+
+            if let Some(container) = self.containers.get(&netns) {
                 container.set_endpoints(endpoints);
-            } else if !self.missing.contains_key(netns) {
-                self.missing.insert(netns.clone(), UnservedNamespace { since: now, due: now, error: None });
+            } else {
+                self.missing.entry(netns).or_insert(UnservedNamespace { since: now, due: now, error: None });
             }
         }
     }

@@ -50,7 +50,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use pontoon_rules::containers::single::Roles;
-use pontoon_rules::containers::table::{Answer, ContainerNames, Context, Event, RuntimeStart, Table};
+use pontoon_rules::containers::table::{Answer, Comparison, ContainerNames, Context, Event, RuntimeStart, Table};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::NetworkTable;
 use pontoon_store::Store;
@@ -100,6 +100,8 @@ pub(crate) struct Containers {
     /// The rows of the engine's networks. Without a table, they are only in memory.
     networks: Mutex<Arc<NetworkTable>>,
     cache: Mutex<ViewCache>,
+    /// The latest comparison of the local table with the replica.
+    comparison: Mutex<Arc<Comparison>>,
     /// Index of the replica. Also notifies of each change of the tables.
     changes: watch::Sender<LogIndex>,
     /// True if the latest run of the reporter has failed.
@@ -153,6 +155,7 @@ impl Containers {
             has_runtime: SetOnce::new(),
             tables: Mutex::new(Tables { local, roles, reuses, ..Tables::default() }),
             cache: Mutex::default(),
+            comparison: Mutex::default(),
             changes,
             is_report_failing: watch::Sender::default(),
             has_asked: OnceCell::new(),
@@ -261,7 +264,8 @@ impl<'a> HostTable<'a> {
 
         let step = |table: &mut Table, context: Context<'_>| {
             self.check_not_ended(&event)?;
-            table.step(context, network, event)
+            let comparison = self.member.containers.compare(&self.member.store, table, context.replica);
+            table.step_after(&comparison, context, network, event)
         };
         Ok(self.change(step).await??)
     }

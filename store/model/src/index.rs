@@ -19,6 +19,7 @@ pub(crate) struct Index {
     called: BTreeSet<(NetworkId, String, EndpointId)>,
     networks: BTreeSet<(NetworkId, EndpointId)>,
     nodes: BTreeSet<(NodeId, EndpointId)>,
+    nodes_and_networks: BTreeSet<(NodeId, NetworkId, EndpointId)>,
     sandboxes: BTreeSet<(NodeId, String, EndpointId)>,
     macs: BTreeMap<(NetworkId, Mac), EndpointId>,
     engine_ids: BTreeSet<(NodeId, String, EndpointId)>,
@@ -86,6 +87,7 @@ impl Index {
         self.called.extend(endpoint.called().map(|name| (network, name, id)));
         self.networks.insert((network, id));
         self.nodes.insert((node, id));
+        self.nodes_and_networks.insert((node, network, id));
         if let Some(sandbox) = endpoint.sandbox() {
             self.sandboxes.insert((node, sandbox.key.clone(), id));
         }
@@ -105,6 +107,7 @@ impl Index {
         }
         self.networks.remove(&(network, id));
         self.nodes.remove(&(node, id));
+        self.nodes_and_networks.remove(&(node, network, id));
         if let Some(sandbox) = endpoint.sandbox() {
             self.sandboxes.remove(&(node, sandbox.key.clone(), id));
         }
@@ -183,6 +186,21 @@ impl Index {
 
     pub(super) fn of_node(&self, node: NodeId) -> impl Iterator<Item = EndpointId> {
         self.nodes.range((node, EndpointId(0))..=(node, EndpointId(u64::MAX))).map(|&(_, id)| id)
+    }
+
+    pub(super) fn of_node_on(&self, node: NodeId, network: NetworkId) -> impl Iterator<Item = EndpointId> {
+        let of = |id| (node, network, EndpointId(id));
+        self.nodes_and_networks.range(of(0)..=of(u64::MAX)).map(|&(.., id)| id)
+    }
+
+    /// Returns the networks on which a node has endpoints, with one lookup for each network.
+    pub(super) fn networks_of_node(&self, node: NodeId) -> impl Iterator<Item = NetworkId> {
+        let first_from = move |network: u64| {
+            let &(found, network, _) =
+                self.nodes_and_networks.range((node, NetworkId(network), EndpointId(0))..).next()?;
+            (found == node).then_some(network)
+        };
+        std::iter::successors(first_from(0), move |last| first_from(last.0.checked_add(1)?))
     }
 
     pub(super) fn of_sandbox(&self, node: NodeId, key: &str) -> impl Iterator<Item = EndpointId> {

@@ -15,7 +15,7 @@ use crate::time::Timestamp;
 impl State {
     /// Returns the networks on which a node has endpoints or a block. All objects of these networks concern the node.
     pub fn networks_of_node(&self, node: NodeId) -> BTreeSet<NetworkId> {
-        self.endpoints_of_node(node).map(|endpoint| endpoint.network).chain(self.shared_networks(node)).collect()
+        self.index.networks_of_node(node).chain(self.shared_networks(node)).collect()
     }
 
     /// Returns whether a change may affect the kernel of a node with endpoints on `networks`. Unlike [`Self::concerns`],

@@ -270,7 +270,7 @@ impl State {
 
     /// Returns the endpoints of a node's table on a network.
     pub fn reported_endpoints(&self, network: NetworkId, node: NodeId) -> impl Iterator<Item = &Endpoint> {
-        self.endpoints_of_node(node).filter(move |endpoint| endpoint.is_reported_by(network, node))
+        self.endpoints_of_node_on(node, network).filter(move |endpoint| endpoint.is_reported_by(network, node))
     }
 
     /// Returns whether an address is in a node's block, or belongs to a container of the node's table.

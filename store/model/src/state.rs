@@ -267,6 +267,12 @@ impl State {
         self.index.of_node(node).filter_map(|id| self.endpoints.get(&id))
     }
 
+    /// Returns a node's endpoints on a network, sorted by id.
+    #[doc(hidden)]
+    pub fn endpoints_of_node_on(&self, node: NodeId, network: NetworkId) -> impl Iterator<Item = &Endpoint> {
+        self.index.of_node_on(node, network).filter_map(|id| self.endpoints.get(&id))
+    }
+
     /// Returns the endpoints with an interface in a sandbox, sorted by id. `key` is [`super::object::Sandbox::key`].
     pub fn endpoints_of_sandbox(&self, node: NodeId, key: &str) -> impl Iterator<Item = &Endpoint> {
         self.index.of_sandbox(node, key).filter_map(|id| self.endpoints.get(&id))

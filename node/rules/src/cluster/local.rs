@@ -1,7 +1,5 @@
 //! Endpoints and networks that have interfaces on a node.
 
-use std::collections::BTreeSet;
-
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network};
 use pontoon_model::state::State;
@@ -23,9 +21,8 @@ pub(crate) fn with_interface(state: &State, node: NodeId) -> impl Iterator<Item 
 
 /// Returns the networks on which a node has an interface of a container.
 pub(crate) fn local_networks(state: &State, node: NodeId) -> impl Iterator<Item = &Network> {
-    let endpoints = state.endpoints_of_node(node).filter(|endpoint| endpoint.is_up());
-    let ids: BTreeSet<NetworkId> = endpoints.map(|endpoint| endpoint.network).collect();
-    ids.into_iter().filter_map(|id| state.networks.get(&id))
+    let is_local = move |network: &NetworkId| state.endpoints_of_node_on(node, *network).any(Endpoint::is_up);
+    state.networks_of_node(node).into_iter().filter(is_local).filter_map(|id| state.networks.get(&id))
 }
 
 /// Returns the node of each running container on the networks of a node.
@@ -40,7 +37,7 @@ pub const MAX_PORTS: usize = 1_022;
 
 /// Returns whether the bridge of a network on a node has a port for one more container.
 pub fn has_port(state: &State, network: NetworkId, node: NodeId) -> bool {
-    state.endpoints_of_node(node).filter(|endpoint| endpoint.network == network && endpoint.is_up()).count() < MAX_PORTS
+    state.endpoints_of_node_on(node, network).filter(|endpoint| endpoint.is_up()).count() < MAX_PORTS
 }
 
 #[cfg(test)]

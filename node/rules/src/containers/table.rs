@@ -30,12 +30,14 @@
 //! - `drafts`: networks, services and host links that the log lacks
 //! - `former`: addresses that go on leading to their container
 //! - `past`: addresses on removed networks, and on drafts that have given way
+//! - `comparison`: the rows that differ from the replica
 //! - `follow`: changes from the log
 //! - `ipv6`: containers that have switched IPv6 off
 //! - `report`: changes for the log
 //! - `takeovers`: addresses that move from a dead host, before the log knows it
 
 mod attached;
+mod comparison;
 mod drafts;
 mod follow;
 mod former;
@@ -68,6 +70,8 @@ use pontoon_model::time::Timestamp;
 use pontoon_model::workload::Workload;
 
 pub use self::attached::with_free_ifnames;
+#[doc(hidden)]
+pub use self::comparison::Comparison;
 pub use self::past::PastAddresses;
 use self::request::Offer;
 pub use self::request::{Request, restartable};
@@ -180,7 +184,19 @@ impl Table {
     ///
     /// The log would refuse the result. The event then has no effect.
     pub fn step(&mut self, context: Context<'_>, network: NetworkId, event: Event) -> Result<Answer, Rejection> {
-        let replica = self.follow(context, network);
+        self.step_after(&Comparison::default(), context, network, event)
+    }
+
+    /// Handles an event like [`Self::step`], without a look at the rows that a comparison has found in the replica.
+    #[doc(hidden)]
+    pub fn step_after(
+        &mut self,
+        comparison: &Comparison,
+        context: Context<'_>,
+        network: NetworkId,
+        event: Event,
+    ) -> Result<Answer, Rejection> {
+        let replica = self.follow_after(comparison, context, network);
         let context = Context { replica: &replica, ..context };
 
         match &event {

@@ -165,7 +165,9 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
 
     let has_runtime = member.containers.has_runtime.initialized();
     let due = member.table().with_context(|context| {
-        table.next_report(context, network).or_else(|| table.block_request(context, network).filter(|_| has_runtime))
+        let comparison = member.containers.compare(member.store(), &table, context.replica);
+        let report = table.next_report_after(&comparison, context, network);
+        report.or_else(|| table.block_request(context, network).filter(|_| has_runtime))
     });
 
     if let Some(report) = due {

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use parking_lot::MutexGuard;
 use pontoon_rules::containers::single::Roles;
-use pontoon_rules::containers::table::PastAddresses;
+use pontoon_rules::containers::table::{Comparison, PastAddresses, Table};
 use pontoon_rules::features::services::anticipate_ports_with_dead;
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
@@ -119,7 +119,12 @@ impl Containers {
         };
         let before = cache.version.replace(version);
         if before != Some(version) {
-            let reports = tables.unreported(&replica, self.node);
+            let mut reports = tables.unreported_by_others(&replica, self.node);
+            // This node's rows come last, and so win a conflict.
+            if let Some(table) = &tables.local {
+                reports.extend(table.unreported_after(&self.compare(store, table, &replica), &replica, self.node));
+            }
+
             let mut holdings = tables.local.iter().flat_map(|table| table.holdings.values());
             cache.anticipates |= holdings.any(|holding| holding.declares(&replica));
             let roles = tables.roles.clone();
@@ -141,6 +146,20 @@ impl Containers {
             );
         }
         (replica, cache)
+    }
+
+    /// Compares a version of this node's table with a store's replica, which the caller has locked.
+    pub(super) fn compare(&self, store: &Store, table: &Table, replica: &State) -> Arc<Comparison> {
+        let mut latest = self.comparison.lock();
+
+        // The change log of an observer does not explain all its changes.
+        *latest = if store.observes() {
+            Arc::default()
+        } else {
+            let changes = changed_keys(store, latest.index(), replica);
+            Arc::new(latest.next(table, replica, self.node, changes.as_deref()))
+        };
+        latest.clone()
     }
 
     /// Returns the view, and the endpoints that have ended although the view has them as running.
@@ -181,8 +200,8 @@ pub(crate) fn with_ended<'a>(
 }
 
 impl Tables {
-    /// Returns the rows that a replica lacks. This node's rows come last, and so win a conflict.
-    fn unreported(&self, replica: &State, me: NodeId) -> Vec<ReportContainers> {
+    /// Returns the rows that a replica lacks, without those of the local table.
+    fn unreported_by_others(&self, replica: &State, me: NodeId) -> Vec<ReportContainers> {
         let mut reports = Vec::new();
         for (node, table) in &self.peers {
             // The rows of another node count only until the log has that node's next report.
@@ -195,10 +214,6 @@ impl Tables {
             let workload = replica.workload(known).cloned();
             let row = Row { workload, ..Row::of(known.clone().rebound(engine_id.clone())) };
             reports.push(ReportContainers { rows: vec![row], ..ReportContainers::empty(known.network, me, 0) });
-        }
-
-        if let Some(table) = &self.local {
-            reports.extend(table.unreported(replica, me));
         }
         reports
     }

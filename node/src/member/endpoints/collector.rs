@@ -44,8 +44,9 @@ impl Periodic for Collector {
 /// Returns their number.
 async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Result<u64, DaemonError> {
     // The end of an engine's endpoint needs no majority.
-    let of_engine = |endpoint: &Endpoint| endpoint.owner() == Owner::Engine;
-    let stopped: Vec<Endpoint> = garbage(member, vanished).into_iter().filter(of_engine).collect();
+    let of_engine = |endpoint: &&Endpoint| endpoint.owner() == Owner::Engine;
+    let found = garbage(member, vanished);
+    let stopped: Vec<&Endpoint> = found.iter().filter(of_engine).collect();
     for endpoint in &stopped {
         life_cycle::stop(member, endpoint).await?;
     }
@@ -56,6 +57,10 @@ async fn collect(member: &Member, vanished: &BTreeMap<EndpointId, String>) -> Re
             ?endpoints,
             "continuing the removal of endpoints after an interrupted detach or a failed attach"
         );
+    }
+
+    if found.is_empty() && endpoints.is_empty() {
+        return Ok(0);
     }
 
     // If an engine reuses an endpoint, the epoch changes, and the endpoint is no longer a suspect.

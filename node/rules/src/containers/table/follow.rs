@@ -15,7 +15,7 @@ use pontoon_model::state::State;
 
 use super::rows::without_name;
 use super::stock::Timer;
-use super::{Context, Holding, Step, Table};
+use super::{Comparison, Context, Holding, Step, Table};
 
 impl Table {
     /// Creates a table from a replica that has every acknowledged write. `may_have_ended`: whether the node has asked
@@ -34,14 +34,27 @@ impl Table {
 
     /// Updates the holding of a network. Returns the replica with the takeovers and the drafts that the log lacks.
     pub(super) fn follow<'a>(&mut self, context: Context<'a>, id: NetworkId) -> Cow<'a, State> {
+        self.follow_after(&Comparison::default(), context, id)
+    }
+
+    /// Updates the holding of a network like [`Self::follow`], with the help of a comparison.
+    pub(super) fn follow_after<'a>(
+        &mut self,
+        comparison: &Comparison,
+        context: Context<'a>,
+        id: NetworkId,
+    ) -> Cow<'a, State> {
         let replica = self.expected_replica(context, id);
         let replica = self.with_drafts(replica, context, id);
-        self.update_holding(Context { replica: &replica, ..context }, id);
+
+        // A changed copy of the replica keeps the index.
+        let comparison = if matches!(replica, Cow::Borrowed(_)) { comparison } else { &Comparison::default() };
+        self.update_holding(comparison, Context { replica: &replica, ..context }, id);
         replica
     }
 
     /// Updates the holding of a network from the replica, and ends its expired offers.
-    fn update_holding(&mut self, context: Context<'_>, id: NetworkId) {
+    fn update_holding(&mut self, comparison: &Comparison, context: Context<'_>, id: NetworkId) {
         let Context { replica, me, now, .. } = context;
         let known = self.holdings.get(&id);
         let mut holding = known.map(|known| Holding::clone(known)).unwrap_or_default();
@@ -63,7 +76,7 @@ impl Table {
             }
             step.drop_unwanted_listings();
             step.give_way();
-            self.losses.extend(step.drop_refused_rows());
+            self.losses.extend(step.drop_refused_rows(comparison));
             step.follow_block();
             step.update_former_addresses();
 
@@ -153,9 +166,10 @@ impl Step<'_> {
     }
 
     /// Removes the rows that the log would refuse. Returns the warnings.
-    fn drop_refused_rows(&mut self) -> Vec<String> {
-        let replica = self.context.replica;
-        let unreported: Vec<Arc<Row>> = self.holding.rows.values().filter(|row| !row.is_in(replica)).cloned().collect();
+    fn drop_refused_rows(&mut self, comparison: &Comparison) -> Vec<String> {
+        let Context { replica, me, .. } = self.context;
+        let differing = comparison.differing(self.holding, replica, self.network.id, me);
+        let unreported: Vec<Arc<Row>> = differing.iter().filter_map(|id| self.holding.rows.get(id)).cloned().collect();
         let mut losses = Vec::new();
 
         for row in unreported {

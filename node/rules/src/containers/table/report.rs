@@ -1,17 +1,16 @@
 //! Changes for the log. A report is the difference between the table and the replica, so the table needs no queue.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pontoon_model::declaration::Declaration;
 use pontoon_model::discovery::Listing;
-use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::EngineNetwork;
 use pontoon_model::report::{ReportContainers, Row};
 use pontoon_model::state::State;
 
 use super::takeovers::first_batch;
-use super::{Context, Holding, Table};
+use super::{Comparison, Context, Holding, Table};
 
 /// A block that lacks less than this part of its size waits for the next report of a container.
 const REFILL_DIVISOR: usize = 8;
@@ -19,18 +18,19 @@ const REFILL_DIVISOR: usize = 8;
 impl Table {
     /// Returns the containers and the copies that a replica lacks, as a report for each network.
     pub fn unreported(&self, replica: &State, node: NodeId) -> Vec<ReportContainers> {
+        self.unreported_after(&Comparison::default(), replica, node)
+    }
+
+    /// Returns [`Self::unreported`], with the help of a comparison.
+    #[doc(hidden)]
+    pub fn unreported_after(&self, comparison: &Comparison, replica: &State, node: NodeId) -> Vec<ReportContainers> {
         if !replica.nodes.contains_key(&node) {
             return Vec::new();
         }
 
-        let mut known = BTreeMap::<NetworkId, Vec<EndpointId>>::new();
-        for endpoint in replica.endpoints_of_node(node).filter(|endpoint| endpoint.is_row()) {
-            known.entry(endpoint.network).or_default().push(endpoint.id);
-        }
-
         let mut reports = Vec::new();
         for (&network, holding) in &self.holdings {
-            let report = holding.difference(replica, network, node, known.remove(&network).unwrap_or_default());
+            let report = holding.difference(comparison, replica, network, node);
 
             // After a crash, the replica can be older than the name of a network, and so lack its policy.
             let is_named = replica.networks.get(&network).is_some_and(|known| !known.provisional);
@@ -45,6 +45,17 @@ impl Table {
 
     /// Returns the next command for a network, if the log needs one. The table must have followed the replica.
     pub fn next_report(&self, context: Context<'_>, id: NetworkId) -> Option<ReportContainers> {
+        self.next_report_after(&Comparison::default(), context, id)
+    }
+
+    /// Returns [`Self::next_report`], with the help of a comparison.
+    #[doc(hidden)]
+    pub fn next_report_after(
+        &self,
+        comparison: &Comparison,
+        context: Context<'_>,
+        id: NetworkId,
+    ) -> Option<ReportContainers> {
         let Context { replica, me, .. } = context;
         let block = replica.blocks.get(&(id, me));
         let Some(holding) = self.holdings.get(&id) else {
@@ -56,8 +67,7 @@ impl Table {
             return None;
         }
 
-        let known = replica.reported_endpoints(id, me).map(|endpoint| endpoint.id).collect();
-        let mut report = holding.difference(replica, id, me, known);
+        let mut report = holding.difference(comparison, replica, id, me);
         if !report.takeovers.is_empty() {
             // The rights of the rows depend on the takeovers.
             let takeovers = first_batch(&report.takeovers);
@@ -93,17 +103,19 @@ impl Table {
 }
 
 impl Holding {
-    /// Returns the changes that the replica lacks. `known`: the node's endpoints on this network in the replica.
+    /// Returns the changes that the replica lacks.
     fn difference(
         &self,
+        comparison: &Comparison,
         replica: &State,
         network: NetworkId,
         node: NodeId,
-        known: Vec<EndpointId>,
     ) -> ReportContainers {
+        let differing = comparison.differing(self, replica, network, node);
+
         ReportContainers {
-            rows: self.rows().filter(|row| !row.is_in(replica)).cloned().collect(),
-            removed: known.into_iter().filter(|id| !self.rows.contains_key(id)).collect(),
+            rows: differing.iter().filter_map(|id| self.row(*id)).cloned().collect(),
+            removed: differing.into_iter().filter(|id| !self.rows.contains_key(id)).collect(),
             copy: self.changed_copy(replica.engine_networks.get(&(network, node))),
             host_listing: self.changed_host_listing(replica.host_listing(network, node)),
             takeovers: self.unreported_takeovers(replica),

@@ -1,6 +1,7 @@
 //! The table against the real log, with stepped time.
 
 mod attached;
+mod comparison;
 mod drafts;
 mod follow;
 mod former;

@@ -32,6 +32,11 @@ pub fn caught_clients(state: &State, me: NodeId, ended: &BTreeSet<EndpointId>) -
     let is_internal = |own: &Endpoint| state.networks.get(&own.network).is_some_and(|network| network.internal);
     let mut clients = BTreeMap::new();
 
+    // The search for a container's other networks is dear, and most hosts have no caught container.
+    if !state.endpoints_of_node(me).any(|own| asks_for_catch(state, own)) {
+        return clients;
+    }
+
     for endpoint in state.endpoints_of_node(me).filter(runs).filter(|own| is_caught(state, own)) {
         let Some(sandbox) = endpoint.sandbox() else { continue };
         let all = || on_all_networks(state, endpoint).filter(runs);
@@ -53,15 +58,27 @@ pub fn gets_names(state: &State, endpoint: &Endpoint) -> bool {
 
 /// Returns whether the daemon catches the queries. A label on one network counts for all networks, and `false` wins.
 fn is_caught(state: &State, endpoint: &Endpoint) -> bool {
-    let wish = |own: &Endpoint| switch(state.workload(own)?.labels.get(DNS_LABEL)?).ok();
-    // An egress rule with a name needs the queries.
-    let is_restricted =
-        |own: &Endpoint| state.networks.get(&own.network).is_some_and(|on| on.egress_mode() != PolicyMode::Off);
-    let by_default = || endpoint.runtime.is_some() || on_all_networks(state, endpoint).any(is_restricted);
+    let all = || on_all_networks(state, endpoint);
+    let by_default = || endpoint.runtime.is_some() || all().any(|own| is_restricted(state, own));
 
     // The queries of a host are not a container's, also if the host has a link to a restricted network.
     let lacks_resolver = !endpoint.is_of_docker() && !endpoint.is_host();
-    lacks_resolver && on_all_networks(state, endpoint).filter_map(wish).min().unwrap_or_else(by_default)
+    lacks_resolver && all().filter_map(|own| wish(state, own)).min().unwrap_or_else(by_default)
+}
+
+/// Returns whether an endpoint by itself gives a reason to catch the queries of its container.
+fn asks_for_catch(state: &State, endpoint: &Endpoint) -> bool {
+    endpoint.runtime.is_some() || is_restricted(state, endpoint) || wish(state, endpoint) == Some(true)
+}
+
+/// Returns the value of the label [`DNS_LABEL`].
+fn wish(state: &State, endpoint: &Endpoint) -> Option<bool> {
+    switch(state.workload(endpoint)?.labels.get(DNS_LABEL)?).ok()
+}
+
+/// Returns whether an endpoint's network has egress rules. A rule with a name needs the queries.
+fn is_restricted(state: &State, endpoint: &Endpoint) -> bool {
+    state.networks.get(&endpoint.network).is_some_and(|on| on.egress_mode() != PolicyMode::Off)
 }
 
 /// Returns the part of a name before [`PODMAN_DOMAIN`]. `name` is in lower case, without a final dot.
