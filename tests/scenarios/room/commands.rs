@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -15,6 +16,8 @@ use crate::services::{items, mentions, shows};
 
 /// Size of a block of the lab's disks, in bytes.
 const BLOCK: u64 = 4096;
+/// Unit of a file's `blocks`, in bytes.
+const SECTOR: u64 = 512;
 
 /// Runs a scenario on two hosts that have no cluster yet. One of the hosts has a disk of its own.
 fn with_disk(host: usize, scenario: impl FnOnce(&mut Cluster, &Disk) -> Result<()>) -> Result<()> {
@@ -51,19 +54,33 @@ fn keeps_files<T>(folder: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> 
 /// Restarts the second daemon on a full disk, with a table that has lost the space that it has in advance. The table then
 /// fails as on a file system that copies on write.
 fn restart_without_space_for_the_table(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
-    cluster.daemon(1).term()?;
-    for name in ["table/even", "table/odd"] {
-        // The first blocks keep their space, so that a write fails only after the rows.
-        let mut punch = Command::new("fallocate");
-        punch.args(["--punch-hole", "--offset", &(4 * BLOCK).to_string(), "--length", "1G"]).arg(disk.0.join(name));
-        ensure!(punch.status()?.success(), "cannot free the space of {name}");
-    }
+    let files = ["table/even", "table/odd"].map(|name| disk.0.join(name));
 
-    // The start would free the space of the ballast.
-    fs::remove_file(disk.0.join("store/ballast"))?;
-    disk.leave(0)?;
-    cluster.daemon(1).up()?;
-    disk.leave(0)
+    // A start can free some space. If the table then has a change to write, it takes its space again.
+    wait_for("a start that leaves the table without space", SOON, || {
+        cluster.daemon(1).term()?;
+        for file in &files {
+            // The first blocks keep their space, so that a write fails only after the rows.
+            let mut punch = Command::new("fallocate");
+            punch.args(["--punch-hole", "--offset", &(4 * BLOCK).to_string(), "--length", "1G"]).arg(file);
+            ensure!(punch.status()?.success(), "cannot free the space of {}", file.display());
+        }
+
+        // The start would free the space of the ballast.
+        let ballast = disk.0.join("store/ballast");
+        if ballast.exists() {
+            fs::remove_file(ballast)?;
+        }
+        disk.leave(0)?;
+        cluster.daemon(1).up()?;
+        disk.leave(0)?;
+
+        for file in &files {
+            let found = fs::metadata(file)?;
+            ensure!(found.blocks() * SECTOR < found.len(), "{} has its space again", file.display());
+        }
+        Ok(())
+    })
 }
 
 #[test]
