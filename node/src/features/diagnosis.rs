@@ -51,12 +51,23 @@ use crate::{host, kernel};
 const BLOCKING_TIMEOUT: Duration = Duration::from_secs(4);
 
 /// The feature.
-#[derive(Default)]
 pub(crate) struct Diagnosis {
     pub(crate) losses: losses::KnownLosses,
     nat: kernel::NatWatch,
+    forwarding: kernel::OpenSysctl,
     /// Running traces, by tag. A trace sends its result to the sender that it receives.
     traces: Mutex<BTreeMap<u32, Sender<Sender<Vec<NamespaceTrace>>>>>,
+}
+
+impl Default for Diagnosis {
+    fn default() -> Self {
+        Self {
+            losses: losses::KnownLosses::default(),
+            nat: kernel::NatWatch::default(),
+            forwarding: kernel::OpenSysctl::forwarding4(),
+            traces: Mutex::default(),
+        }
+    }
 }
 
 impl Feature for Diagnosis {
@@ -74,19 +85,19 @@ impl Feature for Diagnosis {
         let silent = member.paths().plain.unreached().into_iter().filter(runs).collect();
 
         found(Code::BrokenPath, unreached(member, &reach.place, &silent))
-            .chain(found(Code::HostSetup, closed_gateway(reach.place.state, member.node(), &self.nat)))
+            .chain(found(Code::HostSetup, closed_gateway(reach.place.state, member.node(), self)))
             .collect()
     }
 }
 
 /// Returns the reason why the containers on `docker_gwbridge` get no packets. Each node asks every two seconds, so only
 /// a broken way is worth a read of the host's tables.
-fn closed_gateway(state: &State, me: NodeId, nat: &kernel::NatWatch) -> Option<Finding> {
+fn closed_gateway(state: &State, me: NodeId, diagnosis: &Diagnosis) -> Option<Finding> {
     if !doctor::needs_docker_gateway(state, me) {
         return None;
     }
-    if kernel::ways::reaches_docker_gateway() {
-        let rules = nat.doubtful_rules().filter(|rules| !rules.is_empty())?;
+    if kernel::ways::reaches_docker_gateway(&diagnosis.forwarding) {
+        let rules = diagnosis.nat.doubtful_rules().filter(|rules| !rules.is_empty())?;
         return doctor::untranslated_gateway(&kernel::ways::to_docker_gateway()?, &rules);
     }
 

@@ -99,6 +99,7 @@ pub(crate) use probe::probe_both_ways;
 pub(crate) use probe::send_frames;
 pub use probe::{ProbeRequest, answer_probes, probe};
 pub(crate) use resets::reset_connections;
+pub(crate) use sysctl::OpenSysctl;
 pub use sysctl::release;
 pub use wireguard::{has_wireguard, tunnel_sessions};
 

@@ -7,6 +7,8 @@ use parking_lot::Mutex;
 use pontoon_rules::diagnosis::doctor::NeighbourTable;
 use tracing::{info, warn};
 
+use super::OpenSysctl;
+
 /// Minimum values of `gc_thresh1` to `gc_thresh3`, as Docker's overlay driver sets them.
 const LIMITS: [u64; 3] = [8_192, 49_152, 65_536];
 /// Number of the threshold that is the maximum size of a table: `gc_thresh3`.
@@ -24,8 +26,9 @@ const TABLES: [TableNames; 2] =
     [TableNames { family: "ipv4", statistics: "arp_cache" }, TableNames { family: "ipv6", statistics: "ndisc_cache" }];
 
 /// Earlier readings of a table. Overflows under a lower limit no longer count.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 struct Baseline {
+    hard_limit: OpenSysctl,
     /// Limit at the latest reading.
     limit: u64,
     /// Number of overflows before the latest rise of the limit.
@@ -33,10 +36,21 @@ struct Baseline {
 }
 
 /// Neighbour tables of the host.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct NeighbourLimits {
     /// Baseline for each of the [`TABLES`].
     baselines: Mutex<[Baseline; 2]>,
+}
+
+impl Default for NeighbourLimits {
+    fn default() -> Self {
+        let baseline = |names: TableNames| Baseline {
+            hard_limit: OpenSysctl::new(&name(names.family, HARD_LIMIT)),
+            limit: 0,
+            overflows: 0,
+        };
+        Self { baselines: Mutex::new(TABLES.map(baseline)) }
+    }
 }
 
 impl NeighbourLimits {
@@ -44,7 +58,7 @@ impl NeighbourLimits {
     pub(crate) fn raise(&self) {
         for TableNames { family, .. } in TABLES {
             for (position, least) in LIMITS.into_iter().enumerate().rev() {
-                let path = path(family, position + 1);
+                let path = format!("/proc/sys/net/{}", name(family, position + 1));
                 let Some(was) = read(&path).filter(|limit| *limit < least) else { continue };
                 match fs::write(&path, least.to_string()) {
                     Ok(()) => info!(path, was, now = least, "raised a limit of the neighbour table"),
@@ -66,8 +80,9 @@ impl NeighbourLimits {
 
 /// Reads a table, and updates its baseline. Returns `None` if this namespace does not show the table.
 fn read_table(names: &TableNames, baseline: &mut Baseline) -> Option<NeighbourTable> {
-    let limit = read(&path(names.family, HARD_LIMIT))?;
+    // Another namespace lacks both files, and the search for the statistics is the cheaper one.
     let total = overflows(&fs::read_to_string(format!("/proc/net/stat/{}", names.statistics)).ok()?);
+    let limit = baseline.hard_limit.number()?;
 
     if limit > baseline.limit {
         baseline.overflows = total;
@@ -77,8 +92,8 @@ fn read_table(names: &TableNames, baseline: &mut Baseline) -> Option<NeighbourTa
     Some(NeighbourTable { family: names.family, limit, overflows: total.saturating_sub(baseline.overflows) })
 }
 
-fn path(family: &str, number: usize) -> String {
-    format!("/proc/sys/net/{family}/neigh/default/gc_thresh{number}")
+fn name(family: &str, number: usize) -> String {
+    format!("{family}/neigh/default/gc_thresh{number}")
 }
 
 fn read(path: &str) -> Option<u64> {

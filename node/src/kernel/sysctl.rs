@@ -1,8 +1,10 @@
 //! Network sysctls of the calling thread's network namespace.
 
-use std::fs;
+use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use pontoon_rules::dataplane::object::Ipv6;
 use pontoon_rules::dataplane::observed::Forwarding6;
@@ -11,6 +13,7 @@ use pontoon_store::model::object::Family;
 use super::error::KernelError;
 
 const ROOT: &str = "/proc/sys/net";
+const FORWARDING4: &str = "ipv4/ip_forward";
 
 // Modes of `rp_filter` (RFC 3704).
 const RP_FILTER_STRICT: &str = "1";
@@ -31,6 +34,38 @@ const TRACKING_SETTINGS: [TrackingSetting; 3] = [
     TrackingSetting { name: "timeout_close_wait", default: "60", wanted: "3600" },
     TrackingSetting { name: "timeout_established", default: "432000", wanted: "2000000" },
 ];
+
+/// A number that the daemon reads every few seconds. Its file stays open, because the kernel's lookup of a path in
+/// [`ROOT`] passes an entry of each network namespace. The file belongs to the namespace of the first reader.
+#[derive(Debug)]
+pub(crate) struct OpenSysctl {
+    path: PathBuf,
+    file: OnceLock<File>,
+}
+
+impl OpenSysctl {
+    /// `name`: the path below [`ROOT`].
+    pub(super) fn new(name: &str) -> Self {
+        Self { path: Path::new(ROOT).join(name), file: OnceLock::new() }
+    }
+
+    /// `sysctl net.ipv4.ip_forward`
+    pub(crate) fn forwarding4() -> Self {
+        Self::new(FORWARDING4)
+    }
+
+    /// Returns the present value; `None` if it cannot be read.
+    pub(super) fn number(&self) -> Option<u64> {
+        let file = match self.file.get() {
+            Some(file) => file,
+            None => File::open(&self.path).map(|file| self.file.get_or_init(|| file)).ok()?,
+        };
+
+        let mut text = [0; 24];
+        let length = file.read_at(&mut text, 0).ok()?;
+        str::from_utf8(&text[..length]).ok()?.trim().parse().ok()
+    }
+}
 
 /// Returns whether a switch is on, or `None` if the switch does not exist.
 fn read(path: &Path) -> Result<Option<bool>, KernelError> {
@@ -114,7 +149,7 @@ fn host_forwards(family: Family) -> Result<bool, KernelError> {
 
 /// `sysctl net.ipv4.ip_forward`
 pub(super) fn forwarding4() -> Result<bool, KernelError> {
-    Ok(read(&Path::new(ROOT).join("ipv4/ip_forward"))?.unwrap_or(false))
+    Ok(read(&Path::new(ROOT).join(FORWARDING4))?.unwrap_or(false))
 }
 
 /// Returns the IPv6 forwarding mode: on for the whole host (`sysctl net.ipv6.conf.all.forwarding`), possible for single

@@ -208,7 +208,7 @@ pub(crate) fn to_docker_gateway() -> Option<Way> {
 
 /// Returns whether `docker_gwbridge` is up, gets the packets for its containers, and the host forwards. Unlike
 /// [`to_docker_gateway`], the function lists no table, and so costs the same beside any number of containers.
-pub(crate) fn reaches_docker_gateway() -> bool {
+pub(crate) fn reaches_docker_gateway(forwarding: &sysctl::OpenSysctl) -> bool {
     let is_taken = || {
         let mut netlink = Netlink::open().ok()?;
         let bridge = link::find(&mut netlink, DOCKER_GATEWAY).ok()?.filter(|bridge| bridge.up)?;
@@ -216,7 +216,7 @@ pub(crate) fn reaches_docker_gateway() -> bool {
 
         Some(lookup(&mut netlink, container, TO_CONTAINER)? == bridge.index)
     };
-    is_taken() == Some(true) && matches!(sysctl::forwarding4(), Ok(true))
+    is_taken() == Some(true) && forwarding.number().is_some_and(|value| value != 0)
 }
 
 /// Returns the first IPv4 address of a link.
