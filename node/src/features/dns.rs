@@ -9,6 +9,7 @@
 //! - `lookup`: finds the records for the queries of one container
 //! - `server`: the loops of all listeners
 //! - `serve`: sockets of one container of Docker
+//! - `wanted`: the namespaces that need such sockets
 //! - `caught`: containers without Docker's resolver
 //! - `host`: sockets of an exposed host; the task of the services runs them, because they follow the host links
 //! - `client`: resolves a name as a program in a container does
@@ -44,6 +45,7 @@ mod server;
 pub(crate) mod servers;
 mod transport;
 mod upstream;
+mod wanted;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -89,10 +91,13 @@ use crate::periodic::changed;
 use rounds::Rounds;
 use seals::Seals;
 use serve::ServedContainer;
+use wanted::WantedNamespaces;
 
 /// Interval between checks of the served containers. A check finds containers that are gone, and changed ports of
 /// Docker's resolver.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Number of checks from one review of all namespaces to the next.
+const CHECKS_PER_REVIEW: usize = 15;
 /// Delay after a change of the state. A start causes several changes, and each round costs time for all containers.
 const COALESCE_DELAY: Duration = Duration::from_millis(100);
 /// Maximum number of containers in a check. The first check after a start of the engine covers all containers.
@@ -260,9 +265,6 @@ pub(crate) fn give_back_unsealed() {
     Program::unpin_others(std::iter::empty());
 }
 
-/// Endpoints whose DNS queries this daemon must answer, grouped by the path of their network namespace.
-type EndpointsByNamespace = BTreeMap<String, BTreeSet<EndpointId>>;
-
 /// Returns the endpoints whose DNS queries this daemon must answer, each with the path of its namespace. `joined`: the
 /// containers that are starting.
 fn clients<'a>(
@@ -285,8 +287,7 @@ async fn run(member: Arc<Member>, names: Arc<Dns>, task: Task) {
         names: names.clone(),
         containers: BTreeMap::new(),
         missing: BTreeMap::new(),
-        clients: Vec::new(),
-        wanted: EndpointsByNamespace::new(),
+        wanted: WantedNamespaces::default(),
         outdated: BTreeSet::new(),
         seals: Seals::default(),
         checks: 0,
@@ -367,9 +368,7 @@ struct ServedContainers {
     containers: BTreeMap<String, ServedContainer>,
     /// Wanted namespaces without a service, by their path.
     missing: BTreeMap<String, UnservedNamespace>,
-    /// The content of `wanted`, sorted by endpoint. This form is much cheaper to derive and to compare.
-    clients: Vec<(EndpointId, String)>,
-    wanted: EndpointsByNamespace,
+    wanted: WantedNamespaces,
     /// Namespaces in which `containers` and `missing` may differ from `wanted`.
     outdated: BTreeSet<String>,
     seals: Seals,
@@ -439,6 +438,9 @@ impl ServedContainers {
                 gone = &mut check => {
                     self.stop_serving(gone.unwrap_or_default());
                     self.renew();
+                    if self.checks.is_multiple_of(CHECKS_PER_REVIEW) {
+                        self.review_all();
+                    }
 
                     // The programs that a previous daemon has left are past their deadline now.
                     if sweep_due.take_if(|due| *due <= Instant::now()).is_some() {
@@ -502,36 +504,22 @@ impl ServedContainers {
         let joined = self.member.local_endpoints.joined(&view);
 
         let clients = clients(&view, &ended, self.member.node(), &joined);
-        if self.clients.iter().map(|(id, netns)| (*id, netns.as_str())).eq(clients.iter().copied()) {
-            return;
-        }
+        self.outdated.extend(self.wanted.update(&clients));
+    }
 
-        let is_gone = |(id, netns): &mut (EndpointId, String)| clients.binary_search(&(*id, netns)).is_err();
-        for (id, netns) in self.clients.extract_if(.., is_gone) {
-            if self.wanted.get_mut(&netns).is_some_and(|endpoints| endpoints.remove(&id) && endpoints.is_empty()) {
-                self.wanted.remove(&netns);
-            }
-            self.outdated.insert(netns);
-        }
-
-        // Both lists are sorted, and the new list has each entry of the old one by now.
-        for (position, &(id, netns)) in clients.iter().enumerate() {
-            if self.clients.get(position).is_none_or(|(own, at)| *own != id || at != netns) {
-                self.clients.insert(position, (id, netns.to_owned()));
-                self.wanted.entry(netns.to_owned()).or_default().insert(id);
-                self.outdated.insert(netns.to_owned());
-            }
-        }
+    /// Marks all namespaces as outdated. This slow repair finds what the changes by id have missed.
+    fn review_all(&mut self) {
+        self.outdated.extend(self.wanted.paths().chain(self.containers.keys()).chain(self.missing.keys()).cloned());
     }
 
     /// Ends the DNS services of unwanted namespaces, and notes the namespaces that lack a service.
     fn follow(&mut self) {
         self.update_wanted();
-        self.seals.follow(&self.member, &self.clients, &self.names);
+        self.seals.follow(&self.member, self.wanted.clients(), &self.names);
 
         let now = Instant::now();
         for netns in std::mem::take(&mut self.outdated) {
-            let Some(endpoints) = self.wanted.get(&netns) else {
+            let Some(endpoints) = self.wanted.endpoints_in(&netns) else {
                 self.missing.remove(&netns);
                 if let Some(unwanted) = self.containers.remove(&netns) {
                     unwanted.program.unpin();
@@ -584,7 +572,7 @@ impl ServedContainers {
         redirection: Result<Option<Redirection>, KernelError>,
     ) -> Result<Option<ServedContainer>, KernelError> {
         let Some(redirection) = redirection? else { return Ok(None) };
-        let endpoints = self.wanted.get(netns).cloned().unwrap_or_default();
+        let endpoints = self.wanted.endpoints_in(netns).cloned().unwrap_or_default();
 
         ServedContainer::serve(self.member.clone(), self.names.clone(), endpoints, redirection)
             .map(Some)

@@ -26,8 +26,7 @@ impl EngineView<'_> {
     /// Returns the stopped endpoints on a network that this node gives up. A container keeps at most one endpoint, and
     /// only the [`max_retained`] containers that stopped last keep a stopped endpoint.
     fn unneeded_endpoints(&self, network: &Network) -> Vec<&Endpoint> {
-        let own =
-            || self.state.endpoints_of_node(self.me).filter(|own| own.network == network.id && own.runtime.is_none());
+        let own = || self.state.endpoints_of_node_on(self.me, network.id).filter(|own| own.runtime.is_none());
         let mut stopped: Vec<&Endpoint> = own().filter(|endpoint| endpoint.state == EndpointState::Stopped).collect();
         if stopped.is_empty() {
             return stopped;

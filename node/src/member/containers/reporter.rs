@@ -32,6 +32,8 @@ pub(crate) struct Reporter {
     table: Arc<Table>,
     /// Time of the next review of all networks.
     next_review: Instant,
+    /// Time of the next comparison of all rows with the replica: the slow repair of the comparison by id.
+    next_repair: Instant,
     /// True if the host had podman or CNI at the previous run.
     had_runtime: bool,
 }
@@ -72,6 +74,7 @@ impl Reporter {
             index: LogIndex::ZERO,
             table: Arc::default(),
             next_review: Instant::now(),
+            next_repair: Instant::now(),
             had_runtime: false,
         }
     }
@@ -86,6 +89,12 @@ impl Reporter {
             self.next_review = now + PERIOD;
             self.member.containers.drop_unused_copy();
             super::sharing::forget_reported(&self.member);
+        }
+
+        // A review follows each change, and must not read all rows each time.
+        if is_review && self.next_repair <= now {
+            self.next_repair = now + PERIOD;
+            *self.member.containers.comparison.lock() = Arc::default();
         }
 
         let Some(table) = self.member.table().get() else { return BTreeSet::new() };

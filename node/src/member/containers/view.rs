@@ -156,7 +156,9 @@ impl Containers {
         *latest = if store.observes() {
             Arc::default()
         } else {
-            let changes = changed_keys(store, latest.index(), replica);
+            // The first comparison reads all rows anyway.
+            let since = Some(latest.index()).filter(|index| *index != LogIndex::ZERO);
+            let changes = since.and_then(|index| changed_keys(store, index, replica));
             Arc::new(latest.next(table, replica, self.node, changes.as_deref()))
         };
         latest.clone()

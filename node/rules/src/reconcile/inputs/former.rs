@@ -19,7 +19,7 @@ impl Inputs {
                 continue;
             }
 
-            for client in site.state.containers_of_node(site.node.id).filter(|own| own.network == network.id) {
+            for client in site.state.endpoints_of_node_on(site.node.id, network.id).filter(|own| own.is_container()) {
                 if let Some(inputs) = self.endpoints.get_mut(&client.id).map(Arc::make_mut) {
                     inputs.former_routes = addresses.iter().filter_map(|to| route(network, client, *to)).collect();
                 }
