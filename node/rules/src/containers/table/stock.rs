@@ -137,8 +137,11 @@ impl Holding {
 
         let needs = self.needs(context, network.id);
         for subnet in &network.subnets {
-            let newest_first = idle().rev().filter(|free| subnet.cidr.contains(&free.address));
-            let old_enough = newest_first.filter(|free| Timer::Surplus.is_over(free.since, now));
+            // A removed container may come back, and the latest ones most likely do. The low address leads the unused ones.
+            let unused = idle().rev().filter(|free| free.last.is_none());
+            let ranked = unused.chain(idle().filter(|free| free.last.is_some()));
+            let of_subnet = ranked.filter(|free| subnet.cidr.contains(&free.address));
+            let old_enough = of_subnet.filter(|free| Timer::Surplus.is_over(free.since, now));
 
             let mut addresses: Vec<IpAddr> = old_enough.map(|free| free.address).collect();
             addresses.sort_by_key(|address| needs.get(address));

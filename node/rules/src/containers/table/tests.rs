@@ -308,6 +308,27 @@ fn a_container_gets_its_old_address_only_if_its_name_is_certain() {
 }
 
 #[test]
+fn a_recreated_container_keeps_its_address_while_its_host_returns_a_surplus() {
+    let mut site = Site::new(3, "10.0.0.0/27");
+    let names = ["api", "db", "web"];
+    let old = names.map(|name| site.run(0, name));
+    site.report(0);
+    let held = |site: &Site| site.world.state.block(site.network.id, site.nodes[0]).addresses.len();
+    let held_before = held(&site);
+
+    for endpoint in &old {
+        site.remove(0, endpoint);
+        site.report(0);
+        site.wait(2);
+        site.give_back(0);
+    }
+    assert!(held(&site) < held_before + old.len(), "the host has returned nothing");
+
+    let new = names.map(|name| site.try_run(0, name, named_request(name)).unwrap());
+    assert_eq!(new.map(|own| own.addresses), old.map(|own| own.addresses));
+}
+
+#[test]
 fn the_address_that_has_been_free_longest_comes_first_but_not_at_once() {
     let mut site = pair();
     let all = site.fill(0);
