@@ -67,8 +67,15 @@ pub(crate) fn on_site(
         cluster.start_engines()?;
         cluster.form()?;
         knows_the_engines(cluster)?;
+        (0..hosts).try_for_each(|host| has_gateway_bridge(cluster, host))?;
         scenario(cluster)
     })
+}
+
+/// Waits until a host's daemon has created `docker_gwbridge`. An engine that stops during this creation can keep half
+/// of the network, and then refuses the bridge's name for good (moby/moby#49291 has the same symptom).
+fn has_gateway_bridge(cluster: &Cluster, host: usize) -> Result<()> {
+    wait_for("the gateway bridge", SOON, || cluster.engine(host).get("/networks/docker_gwbridge").map(drop))
 }
 
 /// Waits until the cluster knows the engine of every host. Commands that wait for all engines wait for the known
