@@ -58,11 +58,13 @@ impl NeighbourLimits {
     pub(crate) fn raise(&self) {
         for TableNames { family, .. } in TABLES {
             for (position, least) in LIMITS.into_iter().enumerate().rev() {
-                let path = format!("/proc/sys/net/{}", name(family, position + 1));
-                let Some(was) = read(&path).filter(|limit| *limit < least) else { continue };
-                match fs::write(&path, least.to_string()) {
-                    Ok(()) => info!(path, was, now = least, "raised a limit of the neighbour table"),
-                    Err(error) => warn!(path, %error, "cannot raise a limit of the neighbour table"),
+                let name = name(family, position + 1);
+                let limit = OpenSysctl::new(&name);
+                let Some(was) = limit.number().filter(|was| *was < least) else { continue };
+
+                match limit.set(least) {
+                    Ok(()) => info!(name, was, now = least, "raised a limit of the neighbour table"),
+                    Err(error) => warn!(%error, "cannot raise a limit of the neighbour table"),
                 }
             }
         }
@@ -94,10 +96,6 @@ fn read_table(names: &TableNames, baseline: &mut Baseline) -> Option<NeighbourTa
 
 fn name(family: &str, number: usize) -> String {
     format!("{family}/neigh/default/gc_thresh{number}")
-}
-
-fn read(path: &str) -> Option<u64> {
-    fs::read_to_string(path).ok()?.trim().parse().ok()
 }
 
 /// Returns the sum of the column `table_fulls`. The file has a row of hexadecimal numbers for each processor.

@@ -65,6 +65,11 @@ impl OpenSysctl {
         let length = file.read_at(&mut text, 0).ok()?;
         str::from_utf8(&text[..length]).ok()?.trim().parse().ok()
     }
+
+    /// Changes the value.
+    pub(super) fn set(&self, value: u64) -> Result<(), KernelError> {
+        write_text(&self.path, &value.to_string())
+    }
 }
 
 /// Returns whether a switch is on, or `None` if the switch does not exist.
