@@ -3,6 +3,7 @@
 
 mod captured;
 mod fuzz;
+mod names;
 mod overlay;
 
 use std::io::Write;

@@ -148,11 +148,19 @@ impl Feature for Dns {
         tasks.with_engine(move |tasks| tasks.run_reporting("names", |task| run(member, self, task)));
     }
 
-    /// Waits until the daemon filters the queries of a restricted container of Docker, as far as its namespace exists.
-    /// Fails if the rules are enforced, and Docker's resolver stays open.
+    /// Waits until the daemon gets the queries of a container of Docker, as far as its namespace exists. Fails if egress
+    /// rules are enforced, and Docker's resolver stays open.
     async fn admit(self: Arc<Self>, member: &Member, start: &Start<'_>) -> Result<(), DaemonError> {
         let endpoint = start.endpoint;
-        if !endpoint.is_of_docker() || mode_of(&member.view(), &[endpoint]) == PolicyMode::Off {
+        if !endpoint.is_of_docker() {
+            return Ok(());
+        }
+
+        if mode_of(&member.view(), &[endpoint]) == PolicyMode::Off {
+            // Docker starts its resolver after `Join`, and asks once more. Late names are no reason to fail the start.
+            if start.joining.is_none() && !self.rounds.wait().await {
+                warn!(container = endpoint.name, "a container starts before its names, so its first query can fail");
+            }
             return Ok(());
         }
         wait_round(&self.rounds, endpoint).await?;
