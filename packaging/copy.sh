@@ -34,7 +34,8 @@ until [[ -e $existing ]]; do existing=$(dirname "$existing"); done
 
 # A full disk would leave a part of the files, and a cut-off daemon.
 needed=$(du -sk "$stage" | cut -f1)
-free=$(df -Pk "$existing" | awk 'NR == 2 { print $4 }')
+# `df` fails for a folder that the table of mounts lacks, such as the root of a container in /proc.
+free=$(($(stat --file-system --format '%a * %S' "$existing") / 1024))
 ((free >= needed)) || {
   echo "The disk of $existing has $free KiB free, and Pontoon needs $needed KiB. Free some space, and try again." >&2
   exit 1
