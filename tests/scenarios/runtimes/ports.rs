@@ -197,7 +197,7 @@ fn a_port_opens_nothing_else_before_release() -> Result<()> {
             }
         }
 
-        // Only the table of the bridge sees these frames.
+        // Only the table of the bridge and the backstop see these frames.
         set_bridge_netfilter(host, 0)?;
         other.netns.ip("route del 172.18.0.2")?;
         other.netns.ip("neighbour replace 172.18.0.2 lladdr 02:42:ac:12:00:02 dev pontoon0")?;
@@ -205,6 +205,11 @@ fn a_port_opens_nothing_else_before_release() -> Result<()> {
 
         cluster.daemon(0).kill9()?;
         host.run("nft", &["flush", "ruleset", "bridge"])?;
+        is_closed(&other.netns, "172.18.0.2", 80)?;
+
+        let remove_backstop =
+            "ip -brief link show master pontoon_gw | cut -d@ -f1 | xargs -I{} tc qdisc del dev {} clsact";
+        host.run("sh", &["-ec", remove_backstop])?;
         connect(&other.netns, "172.18.0.2", 80).context("something else has closed the way").map(drop)
     })
 }
