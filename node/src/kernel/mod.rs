@@ -94,7 +94,7 @@ pub(crate) use placed::{addresses_in, interfaces_in, static_mac};
 pub use placed::{enable_mtu_probing, placed};
 pub use privileges::check_privileges;
 pub(crate) use privileges::is_in_user_namespace;
-pub(crate) use probe::in_tcp::answering as answering_in_tcp;
+pub(crate) use probe::in_tcp::losing as losing_tcp;
 pub(crate) use probe::probe_both_ways;
 pub(crate) use probe::send_frames;
 pub use probe::{ProbeRequest, answer_probes, probe};

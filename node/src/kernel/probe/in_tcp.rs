@@ -31,25 +31,29 @@ const TCP: u16 = 6;
 /// Both ports: that of the service `discard`.
 const PORT: u16 = 9;
 
-/// Returns the nodes that answer a probe in TCP, by the MACs of their bridges. Takes up to a second.
+// The sizes of the two requests to a node only tell their replies apart. Both give the smallest frame.
+const IN_TCP: u32 = 0;
+const PLAIN: u32 = 1;
+
+/// Returns the nodes that answer a plain probe, but not the probe in TCP that is sent with it, by the MACs of their
+/// bridges. A busy daemon finds both requests when it runs, and so answers both or none. Takes up to a second.
 ///
 /// # Errors
 /// When this node has no probe network, or its device cannot send.
-pub(crate) fn answering(
-    names: &KernelNames,
-    vni: Vni,
-    me: Mac,
-    to: &BTreeSet<Mac>,
-) -> Result<BTreeSet<Mac>, KernelError> {
+pub(crate) fn losing(names: &KernelNames, vni: Vni, me: Mac, to: &BTreeSet<Mac>) -> Result<BTreeSet<Mac>, KernelError> {
     let bridge = ProbeSocket::open(names, vni, me)?;
-    let requests = to.iter().map(|mac| (*mac, 0)).collect();
+    let requests = to.iter().flat_map(|mac| [(*mac, IN_TCP), (*mac, PLAIN)]).collect();
 
     let answered = with_interface(names, &vxlan_name(vni, Transport::Plain), NO_FRAMES, |device| {
         set_option(&device, libc::SOL_PACKET, PACKET_VNET_HDR, 1)?;
-        let send = |to, number, _| write(&device, &wrapped(Probe { to, from: me, kind: Direction::Request, number }));
-        ask(&bridge, &requests, send)
+        ask(&bridge, &requests, |to, number, size| match size {
+            IN_TCP => write(&device, &wrapped(Probe { to, from: me, kind: Direction::Request, number })),
+            _ => bridge.send(to, Direction::Request, number, size),
+        })
     })?;
-    Ok(answered.into_keys().map(|(mac, _)| mac).collect())
+
+    let is_losing = |mac: &Mac| answered.contains_key(&(*mac, PLAIN)) && !answered.contains_key(&(*mac, IN_TCP));
+    Ok(to.iter().copied().filter(is_losing).collect())
 }
 
 /// Opens the socket at which the requests in TCP arrive.

@@ -58,30 +58,29 @@ pub(crate) async fn round(member: &Member, names: &KernelNames) -> Result<Round,
     Ok(Round { probed, answered })
 }
 
-/// Returns the nodes that answer plain probes, but none in TCP. Takes at most three seconds.
+/// Returns the nodes that answer plain probes, but none in TCP. Takes at most two seconds.
 pub(crate) async fn losing_tcp(member: &Member, names: &KernelNames, nodes: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     if !member.replica().has_level(CHECKSUM_PROBES) {
         return BTreeSet::new();
     }
 
-    // A plain probe between two losses tells a bad card from a short outage.
-    let silent = silent_in_tcp(member, names, nodes.clone()).await;
-    let reached = times(member, names, &silent).await.unwrap_or_default();
-    silent_in_tcp(member, names, reached.into_keys().collect()).await
+    // An outage or a pause can begin between the two probes of a round.
+    let suspects = round_in_tcp(member, names, nodes.clone()).await;
+    round_in_tcp(member, names, suspects).await
 }
 
-/// Returns the nodes that do not answer a probe in TCP; none if the probes cannot be sent.
-async fn silent_in_tcp(member: &Member, names: &KernelNames, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+/// Returns the nodes that lose only the probe in TCP in one round; none if the probes cannot be sent.
+async fn round_in_tcp(member: &Member, names: &KernelNames, mut nodes: BTreeSet<NodeId>) -> BTreeSet<NodeId> {
     let vni = probe::vni(&member.replica(), member.node());
     let Some(vni) = vni.filter(|_| !nodes.is_empty()) else { return BTreeSet::new() };
 
     let names = names.clone();
     let own_mac = probe::mac(member.node());
     let macs = nodes.iter().map(|node| probe::mac(*node)).collect();
-    let answered = spawn_blocking(move || kernel::answering_in_tcp(&names, vni, own_mac, &macs)).await;
-    let Ok(Ok(answered)) = answered else { return BTreeSet::new() };
+    let losing = spawn_blocking(move || kernel::losing_tcp(&names, vni, own_mac, &macs)).await;
+    let Ok(Ok(losing)) = losing else { return BTreeSet::new() };
 
-    nodes.retain(|node| !answered.contains(&probe::mac(*node)));
+    nodes.retain(|node| losing.contains(&probe::mac(*node)));
     nodes
 }
 
