@@ -334,6 +334,8 @@ fn other_formats_and_bad_days(lab: &Lab, machines: &[Machine]) -> Result<()> {
     try_rpm(&machines[1])?;
     try_tarball(&machines[1])?;
     bad_days(&machines[0])?;
+    machines[0].run("rm -r /var/backups/pontoon").context("the purge must keep the backup of the upgrade guide")?;
+
     // Docker cannot remove a network that has a container.
     let (left, network) = (leftovers(lab, &machines[0], 0)?, machines[0].run("docker network ls -qf name=my-overlay")?);
     ensure!(left == network, "{left}");
