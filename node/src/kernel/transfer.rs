@@ -39,18 +39,22 @@ pub(crate) fn test(request: &TestTransferRequest) -> io::Result<TestTransferResp
     let tag = u16::try_from(request.tag).ok().filter(|tag| *tag <= u16::MAX - TAG_PORTS);
     let mut sender = SynSender::open((to, port).into(), tag.ok_or(ErrorKind::InvalidInput)?)?;
 
-    // A sound path needs one packet. A firewall that limits the rate of connections then counts only one more.
+    // No packet may exceed the server's size: behind a published port, the ICMP message about it would lower the path's
+    // MTU to that whole host for ten minutes.
     let first_mtu = sender.mtu()?;
-    sender.round(&[first_mtu])?;
+    sender.round(&[SMALL_SIZE])?;
     if sender.largest == 0 {
-        sender.round(&[sender.mtu()?, SMALL_SIZE])?;
+        sender.round(&[SMALL_SIZE])?;
     }
     let Some(server_size) = sender.server_size else { return Ok(TestTransferResponse::default()) };
+
+    // A sound path needs only this further packet. A firewall may limit the rate of connections.
+    sender.round(&[first_mtu.min(server_size)])?;
 
     let full_size = sender.mtu()?.min(server_size);
     let smaller = USUAL_SIZES.into_iter().filter(|size| *size < full_size);
     if sender.largest < full_size {
-        sender.round(&Vec::from_iter([full_size; 2].into_iter().chain(smaller.clone())))?;
+        sender.round(&Vec::from_iter([full_size; 3].into_iter().chain(smaller.clone())))?;
     }
 
     // Smaller pings matter only if the way there carries the full size.

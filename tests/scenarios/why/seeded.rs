@@ -158,6 +158,15 @@ fn first_seed() -> Result<u64> {
     Ok(std::env::var("PONTOON_SEED").map_or(Ok(1), |seed| seed.parse())?)
 }
 
+/// A probe that is too large for a published port would lower the MTU between the hosts, and spoil the second answer.
+#[test]
+fn a_question_about_a_published_port_leaves_the_mtu_between_the_hosts_before_release() -> Result<()> {
+    let names = ["a wrong target in pontoon.publish", "-p for the other protocol"];
+    let find = |name| catalogue::all().into_iter().find(|fault| fault.name == name).context(name);
+
+    planted::judge_all(vec![(find(names[0])?, 0), (find(names[1])?, 0)])
+}
+
 /// Plants the first faults of the shuffled catalogue.
 fn try_catalogue(count: usize) -> Result<()> {
     let seed = first_seed()?;
