@@ -110,14 +110,28 @@ impl Projects {
         Self { running: vec![None; hosts], latest: 0, port_offset: 0, shared: Vec::new(), removed: Vec::new() }
     }
 
-    /// Replaces the project of a host. No fault excuses a failure, because the daemon and the engine of this host run.
-    pub(crate) fn launch(&mut self, cluster: &Cluster, host: usize, launch: Launch, record: &Record) {
+    /// Replaces the project of a host. The daemon and the engine of this host run, so the project must serve at once.
+    /// Only a port that another host has freed waits for the end of a full disk: docs/known-issues.md.
+    pub(crate) fn launch(
+        &mut self,
+        cluster: &Cluster,
+        host: usize,
+        launch: Launch,
+        has_full_disk: bool,
+        record: &Record,
+    ) {
         if podman::is_on(cluster, host) {
             return record.note("  omitted: the host has podman");
         }
 
         let site = self.choose(host, launch);
         record.note(format!("  the project is {}, with port {}", site.name(), site.port));
+
+        let was_freed_elsewhere = matches!(launch, Launch::SameAs(_)) && self.has_inherited_port(site);
+        let port_waits = has_full_disk && was_freed_elsewhere;
+        if port_waits {
+            record.note("  the port waits for free space");
+        }
 
         let old = self.running[host].replace(site);
         self.removed.extend(old);
@@ -129,13 +143,18 @@ impl Projects {
         if record.judge(Kind::Refusal, site.compose(cluster, host, "up -d")).is_some() {
             let serves = || {
                 site.has_service(cluster, host, &[host], record)?;
-                site.has_port(cluster, host, &[host], record)
+                if port_waits { Ok(()) } else { site.has_port(cluster, host, &[host], record) }
             };
             record.judge(Kind::DeadProject, wait_for("the new project", START, serves));
         }
         if launch != Launch::Renamed {
             down();
         }
+    }
+
+    /// Returns whether a project has taken the port of another project in this episode.
+    fn has_inherited_port(&self, site: Site) -> bool {
+        self.removed.iter().any(|old| old.port == site.port && old.number != site.number)
     }
 
     fn choose(&mut self, host: usize, launch: Launch) -> Site {

@@ -197,7 +197,10 @@ impl<'a> Stage<'a> {
             Event::Wait(duration) => elapse(duration),
             Event::Pause(pause) => self.pause(pause),
             Event::Deploy(host, deployment) => self.redeploy(host, deployment),
-            Event::Launch(host, launch) => self.projects.launch(self.cluster, host, launch, self.record),
+            Event::Launch(host, launch) => {
+                let has_full_disk = self.faults.iter().any(|fault| fault.harm == Harm::FullDisk && fault.host == host);
+                self.projects.launch(self.cluster, host, launch, has_full_disk, self.record);
+            }
             Event::Begin(fault) | Event::End(fault) => {
                 self.record.changed();
                 if matches!(event, Event::Begin(_)) { self.begin(fault) } else { self.end(fault) }
