@@ -244,6 +244,8 @@ fn a_new_daemon_and_changes_of_rules_lose_and_leak_nothing() {
     let mut site = Site::new("docker_gwbridge", true);
     let container = site.container(2);
     site.bind(2, Enforce, &[(FAR[0], "80/udp")]);
+    // Each call leaves a flow, and each change reads all flows. In an emulator, 30 s of flows make that take minutes.
+    site.host.netns.run("sysctl -qw net.netfilter.nf_conntrack_udp_timeout=1");
 
     std::thread::scope(|scope| {
         let changes = scope.spawn(|| {
