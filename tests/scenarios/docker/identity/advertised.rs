@@ -9,6 +9,7 @@ use pontoon_tests::wait_for;
 use super::ports::source_towards;
 use crate::docker::{SOON, run_on};
 use crate::doctor::is_well;
+use crate::services::{mentions, shows};
 use crate::why::blames;
 
 /// Serves its address in a file. The setting `ADVERTISE` replaces the address on the default route.
@@ -47,18 +48,28 @@ pub(super) fn is_named_and_cured(cluster: &mut Cluster) -> Result<()> {
     }
 
     datagrams_count_too(cluster)?;
-
-    // The first cure needs no setting of the program.
-    cluster.cli(0).run("network set app --one-interface")?;
-    cluster.engine(0).docker("restart -t 0 broker")?;
-    wait_for("the option", SOON, || cluster.engine(1).docker_args(&["exec", "client", "sh", "-c", CLIENT]))?;
-    cluster.cli(0).run("network set app --one-interface=off")?;
+    one_interface_cures(cluster)?;
 
     cluster.engine(0).docker("rm -f broker")?;
     start_broker(cluster, "broker")?;
     cluster.engine(1).docker("restart -t 0 client")?;
     wait_for("the cure", SOON, || cluster.engine(1).docker_args(&["exec", "client", "sh", "-c", CLIENT]))?;
     is_well(cluster, 1).map(drop)
+}
+
+/// This cure needs no setting of the program. An old engine ignores the option, and the status must say so.
+fn one_interface_cures(cluster: &Cluster) -> Result<()> {
+    cluster.cli(0).run("network set app --one-interface")?;
+    cluster.engine(0).docker("restart -t 0 broker")?;
+
+    if cluster.engine(0).version()?.starts_with("20.") {
+        let words = ["has two interfaces", "Docker 28.1", "20.10"];
+        shows(cluster, 0, "status", |status| mentions(&status["problems"], &words))?;
+    } else {
+        wait_for("the option", SOON, || cluster.engine(1).docker_args(&["exec", "client", "sh", "-c", CLIENT]))?;
+    }
+
+    cluster.cli(0).run("network set app --one-interface=off").map(drop)
 }
 
 fn start_broker(cluster: &Cluster, advertise: &str) -> Result<()> {
