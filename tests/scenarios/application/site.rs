@@ -181,6 +181,12 @@ impl<'a> Site<'a> {
     pub(super) fn clear(&self) -> Result<()> {
         (0..self.files.len()).try_for_each(|file| self.compose(file, "down --volumes", &Service::ALL))?;
 
+        // `down` keeps the volume of a service that has left the host. The next trial would use its stored addresses.
+        for host in 0..self.layout.hosts() {
+            let volumes = Service::PEERS.map(|peer| format!("{}_{}", self.files[0].project, peer.name()));
+            self.cluster.client(host).docker(&format!("volume rm --force {}", volumes.join(" ")))?;
+        }
+
         if has_podman(self.cluster) && self.layout != Layout::Bridge {
             self.files.iter().try_for_each(|file| podman::remove_network(self.cluster, &file.project))?;
         }
