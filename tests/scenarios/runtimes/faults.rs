@@ -198,6 +198,30 @@ fn a_host_boots_with_its_containers_while_the_voter_is_dead_before_release() -> 
     })
 }
 
+/// The workaround of docs/known-issues.md for podman's unit.
+#[test]
+fn a_failed_start_at_a_boot_leaves_the_other_containers_running_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        create_network(cluster, "app", "")?;
+        run_server(cluster.podman(0), "web", "--restart always")?;
+
+        // The folder does not outlast a boot.
+        cluster.booted(0).run("mkdir /run/lost")?;
+        run_server(cluster.podman(0), "broken", "--restart always -v /run/lost:/lost")?;
+
+        let drop_in = "/etc/systemd/system/podman-restart.service.d/override.conf";
+        cluster.booted(0).write(drop_in, "[Service]\nSuccessExitStatus=125\n")?;
+        cluster.shut_down(0)?;
+        cluster.boot(0)?;
+
+        let unit = cluster.booted(0).run("systemctl show --property ActiveState,ExecMainStatus podman-restart")?;
+        ensure!(unit.contains("ExecMainStatus=125") && unit.contains("ActiveState=active"), "{unit}");
+
+        run_server(cluster.podman(0), "client", "")?;
+        answers("web", |line| cluster.podman(0).exec("client", line))
+    })
+}
+
 #[test]
 fn only_a_refused_container_with_a_restart_policy_starts_later_before_release() -> Result<()> {
     on_hosts(0, &[Software::PODMAN], |cluster| {

@@ -21,6 +21,10 @@ pub(crate) fn prepare(cluster: &mut Cluster, host: usize) -> Result<()> {
         *library = copy.display().to_string();
     }
 
+    // With an old data folder, pontoond refuses starts at first. The known issues advise this against podman's reaction.
+    let drop_in = "/etc/systemd/system/podman-restart.service.d/override.conf";
+    cluster.booted(host).write(drop_in, "[Service]\nSuccessExitStatus=125\n")?;
+
     // The watchdog would end a pause before the schedule does.
     cluster.booted(host).write("/etc/systemd/system/pontoond.service.d/pauses.conf", "[Service]\nWatchdogSec=0\n")
 }
