@@ -59,7 +59,7 @@ impl Plan {
         questions.extend((0..12).map(|_| (format!("n{}", rng.random_range(1..=MAX_ADDRESSES)), RecordType::A)));
 
         let mut probes = Vec::from_iter(questions.into_iter().map(|question| draw_query(rng, server, question)));
-        probes.extend(CALLERS.into_iter().chain([ARES]).map(|program| draw_lookups(rng, program)));
+        probes.extend(CALLERS.into_iter().chain([ARES]).map(|program| draw_lookups(rng, server, program)));
         probes.push(Probe::Haproxy {
             pool: rng.random_range(1..=MAX_POOL),
             size: [512, 1232, 8192][rng.random_range(0..3)],
@@ -92,10 +92,16 @@ fn draw_query(rng: &mut StdRng, server: Ipv4Addr, (label, kind): (String, Record
     }
 }
 
-fn draw_lookups(rng: &mut StdRng, program: &'static str) -> Probe {
+fn draw_lookups(rng: &mut StdRng, server: Ipv4Addr, program: &'static str) -> Probe {
     let most = if program == "musl" { MUSL_ADDRESSES } else { MAX_ADDRESSES };
     let mut labels = ["www".to_owned(), "missing".to_owned(), format!("n{}", rng.random_range(1..=most))];
     labels.shuffle(rng);
+
+    // This server makes c-ares repeat its first queries, and c-ares gives up the query for IPv6 once it has IPv4. Even on
+    // the bridge, a race would decide whether a first name has both families.
+    if program == ARES && server == STRICT_BIND && labels[0] == "www" {
+        labels.swap(0, 1);
+    }
 
     Probe::Lookups { program, names: labels.iter().map(|label| format!("{label}.{DOMAIN}")).collect() }
 }
