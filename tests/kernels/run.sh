@@ -7,7 +7,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 target=$(realpath "${CARGO_TARGET_DIR:-target}")
 busybox=$target/engines/bookworm/usr/bin/busybox
 # Parts of the names of the scenarios, and of the node's kernel tests.
-filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model,outbound::,a_hundred_flushes}
+filter=${FILTER:-kernels::,equal_those_of_wg,policy::evasion,policy::grants,policy::model,outbound::,lapses::a_hundred_flushes}
 # For each kernel, in seconds.
 limit=${LIMIT:-3600}
 
