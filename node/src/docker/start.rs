@@ -119,9 +119,13 @@ impl Starting<'_> {
 
     /// Keeps the addresses from before a `docker compose down` for all new containers, so that none gets another's.
     async fn restore_past(&self, name: Option<&str>) -> Result<(), DaemonError> {
-        let fresh = self.daemon.engine.starts.never_started();
-        let names = fresh.values().map(String::as_str).chain(name).collect();
+        let Self { daemon, member, network } = *self;
+        if !member.table().has_past(network) {
+            return Ok(());
+        }
 
-        self.member.table().restore_past(self.network, names).await
+        let created = starter::all_created(daemon).await;
+        let names = created.values().map(String::as_str).chain(name).collect();
+        member.table().restore_past(network, names).await
     }
 }

@@ -105,6 +105,16 @@ pub(super) async fn with_any_address(daemon: &Daemon, member: &Member, network: 
     only_name(if locked.len() > 1 { without_foreign(daemon, member, network, locked).await } else { locked })
 }
 
+/// Returns the containers that have never started, also those whose events are late or lost.
+pub(super) async fn all_created(daemon: &Daemon) -> Candidates {
+    let listed = async { never_started(&Api::new(connected_socket(daemon)?)).await };
+    let mut created = timeout(SEARCH_TIMEOUT, listed).await.ok().flatten().unwrap_or_default();
+
+    // Only the events tell the name of a container's predecessor.
+    created.extend(daemon.engine.starts.never_started());
+    created
+}
+
 /// Returns the ids of the candidates whose name has an address or a reservation on a network.
 fn with_address(member: &Member, network: NetworkId, candidates: &Candidates) -> BTreeSet<String> {
     let table = member.table().current();

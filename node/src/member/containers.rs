@@ -313,6 +313,12 @@ impl<'a> HostTable<'a> {
         Ok(self.change(|table, context| table.start_in_runtime(context, network, new)).await??)
     }
 
+    /// Returns whether this node may have addresses on a network that containers had on a removed network.
+    pub(crate) fn has_past(self, network: NetworkId) -> bool {
+        let table = self.current();
+        self.exists() && self.member.containers.past.lock().may_return(&table, network)
+    }
+
     /// Keeps the addresses that containers with these names had on a removed network, if this node has them again.
     pub(crate) async fn restore_past(self, network: NetworkId, names: Vec<&str>) -> Result<(), DaemonError> {
         let past = self.member.containers.past.of(names);

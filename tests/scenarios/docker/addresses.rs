@@ -249,16 +249,44 @@ fn containers_get_their_addresses_back_on_a_network_that_was_created_again() -> 
         };
 
         let before = up(cluster, ["db", "api"])?;
-        cluster.engine(0).docker("rm -f api db")?;
-        cluster.engine(0).docker("network rm app")?;
-        wait_for("the removal", SOON, || cluster.cli(0).refuses("network inspect app", "NETWORK_NOT_FOUND", &["app"]))?;
-        disappears(cluster, 0, "app")?;
+        remove_app(cluster, "api db")?;
 
         let after = up(cluster, ["api", "db"])?;
         ensure!(after == before, "{before:?} have become {after:?}");
 
+        remove_app(cluster, "api db")?;
+        unannounced_containers_get_their_addresses_back(cluster, before)?;
         a_late_report_leaves_no_network_of_compose(cluster)
     })
+}
+
+/// Removes containers and the network `app`, as `docker compose down` does.
+fn remove_app(cluster: &Cluster, containers: &str) -> Result<()> {
+    cluster.engine(0).docker(&format!("rm -f {containers}"))?;
+    cluster.engine(0).docker("network rm app")?;
+
+    wait_for("the removal", SOON, || cluster.cli(0).refuses("network inspect app", "NETWORK_NOT_FOUND", &["app"]))?;
+    disappears(cluster, 0, "app")
+}
+
+/// The daemon misses the creation of the containers, as it does when the events are late.
+fn unannounced_containers_get_their_addresses_back(cluster: &mut Cluster, before: [IpAddr; 2]) -> Result<()> {
+    let names = ["stranger", "api", "db"];
+    cluster.engine(0).docker(&format!("{CREATE} app"))?;
+
+    cluster.daemon(0).term()?;
+    for name in names {
+        cluster.engine(0).docker(&format!("create --net app --name {name} {IMAGE}"))?;
+    }
+    cluster.daemon(0).up()?;
+    cluster.wait_all_ready()?;
+
+    for name in names {
+        cluster.engine(0).docker(&format!("start {name}"))?;
+    }
+    let after = [address(cluster, 0, "app", "api")?, address(cluster, 0, "app", "db")?];
+    ensure!(after == before, "{before:?} have become {after:?}");
+    Ok(())
 }
 
 /// On a busy host, the cluster learns of a container's removal only seconds after Compose has removed the network.

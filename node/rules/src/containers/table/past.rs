@@ -84,6 +84,17 @@ impl PastAddresses {
         Self(self.0.iter().filter(|past| !past.is_of_service() && names.contains(&*past.name)).cloned().collect())
     }
 
+    /// Returns whether [`Table::restore`] may have an effect on a network, for any names.
+    #[doc(hidden)]
+    pub fn may_return(&self, table: &Table, network: NetworkId) -> bool {
+        let free = table.holdings.get(&network).map(|holding| holding.stock.free.as_slice()).unwrap_or_default();
+        let unused: BTreeSet<IpAddr> =
+            free.iter().filter(|free| free.last.is_none()).map(|free| free.address).collect();
+
+        // Without free addresses, the table has not followed the grant of its block yet.
+        self.0.iter().any(|past| free.is_empty() || unused.contains(&past.address))
+    }
+
     /// Returns whether there is no address.
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
