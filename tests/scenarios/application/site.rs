@@ -161,6 +161,9 @@ impl<'a> Site<'a> {
     fn job_after(&self, part: Part, remove: fn(&Self, &[Service]) -> Result<()>) -> Result<()> {
         let services = self.variant.services_of(part);
         remove(self, &services)?;
+        if has_podman(self.cluster) {
+            podman::wait_for_network(self.cluster, self.host_of(services[0]), &self.files[0].project)?;
+        }
 
         let other = if part == Part::Front { Service::App } else { Service::Web };
         let port = if part == Part::Front { 9000 } else { WEB_PORT };
