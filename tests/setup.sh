@@ -29,7 +29,6 @@ emulator=("${hosts[@]}" depmod:kmod xz:xz-utils jq:jq wg:wireguard-tools iperf3:
   ss:iproute2 "${roots[@]}")
 packaging=(jq:jq readelf:binutils pip3:python3-pip)
 lints=(clang-14:clang-14 /usr/include/linux/bpf.h:linux-libc-dev shellcheck:shellcheck)
-scripting=(node:nodejs npm:npm)
 
 # Docker 20.10, and the image of the containers.
 older_engine() {
@@ -110,12 +109,12 @@ case ${1:-} in
     nextest
     ;;
   ansible) packages pip3:python3-pip; keep tools/ansible ansible "$(python3 --version)" ;;
-  browser) packages "${scenarios[@]}" "${scripting[@]}" chromium:chromium; engines; web_tools; nextest ;;
+  browser) packages "${scenarios[@]}" chromium:chromium; engines; web_tools; nextest ;;
   bench) packages "${scenarios[@]}" sockperf:sockperf; engines; runtimes; is_there etcd || keep tools/bin/etcd etcd ;;
   packages) packages "${packaging[@]}"; nfpm ;;
   release) packages "${packaging[@]}" lintian:lintian; nfpm ;;
   check) packages "${lints[@]}"; deny ;;
-  scripts) packages "${scripting[@]}"; web_tools ;;
+  scripts) web_tools ;;
   docs) packages pip3:python3-pip; mdbook ;;
   fuzz) packages jq:jq c++:g++ ;;
   mutants) packages jq:jq prlimit:util-linux; mutants ;;

@@ -121,7 +121,13 @@ npm_packages() {
   (cd "$1" && npm ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null)
 }
 
-web_tools() { keep tools/web npm_packages "$(sha256sum <"$root/tests/scenarios/page/package-lock.json")"; }
+# Debian's Node.js is too old, so the set-up does not install it.
+web_tools() {
+  if ! is_there npm || ! node --eval 'process.exitCode = parseInt(process.versions.node) >= 26 ? 0 : 1'; then
+    die "the page's tests and lints need Node.js 26 or later, with npm: install it from https://nodejs.org, and try again"
+  fi
+  keep tools/web npm_packages "$(sha256sum <"$root/tests/scenarios/page/package-lock.json")"
+}
 
 nextest() { is_there cargo-nextest || keep tools/bin/cargo-nextest crate cargo-nextest 0.9.143; }
 deny() { is_there cargo-deny || keep tools/bin/cargo-deny crate cargo-deny 0.19.0 --no-default-features; }
