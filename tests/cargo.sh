@@ -11,13 +11,14 @@ cd "$root"
 built=$target/debug
 saved=$cache/dependencies/debug-$(rustc -vV | sha256sum | cut -c-12)
 
-# Lists the finished compilations of dependencies in a folder, with their times.
+# Lists the finished compilations of dependencies in a folder, with their times. Cargo keeps each in `build/PACKAGE/HASH`.
 units() {
-  [[ ! -d $1/.fingerprint ]] || find "$1/.fingerprint" -name '*.json' -printf '%P %Ts\n' | sed -E '/^(pontoon-|base2histogram-)/d' | sort
+  [[ -d $1/build ]] || return 0
+  find "$1/build" -mindepth 4 -maxdepth 4 -path '*/fingerprint/*.json' -printf '%P %Ts\n' | sed -E '/^(pontoon-|base2histogram\/)/d' | sort
 }
 
 restore() {
-  [[ -d $saved && ! -d $built/.fingerprint ]] || return 0
+  [[ -d $saved && ! -d $built/build ]] || return 0
   cp -a --reflink=auto "$saved/." "$built"
 }
 
@@ -27,8 +28,7 @@ is_behind() {
     <(units "$built") <(units "$saved")
 }
 
-# The entry changes in one step, so an interrupt leaves no partial files. In `deps`, the files of libraries begin with
-# `lib`. Programs and tests belong to the workspace.
+# The entry changes in one step, so an interrupt leaves no partial files.
 save() {
   [[ -n $(comm -23 <(units "$built") <(units "$saved")) ]] || return 0
   # rustc refuses a library beside another compilation of its dependency, so the compilations of two checkouts must not mix.
@@ -36,8 +36,7 @@ save() {
   rm -rf "$saved".making*
   mkdir -p "$saved"
   cp -a --link "$saved" "$saved.making"
-  (cd "$built" && find .fingerprint build deps -mindepth 1 -maxdepth 1 \( -not -path 'deps/*' -o -name 'lib*' \) \
-    -not -name '*pontoon*' -not -name '*base2histogram*' \
+  (cd "$built" && find build -mindepth 1 -maxdepth 1 -not -name 'pontoon-*' -not -name base2histogram \
     -exec cp -a --update --remove-destination --reflink=auto --parents -t "$saved.making" {} +)
   mv "$saved" "$saved.making.old"
   mv "$saved.making" "$saved"
@@ -51,7 +50,7 @@ locked() {
     lock 8 "another cargo in $built"
     lock 9 "another process that uses $saved"
     "$1"
-  } 8>"$built/.cargo-lock" 9>"$saved.lock"
+  } 8>"$built/.cargo-build-lock" 9>"$saved.lock"
 }
 
 locked restore

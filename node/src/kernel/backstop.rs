@@ -70,7 +70,7 @@ impl Backstop {
 
             match program {
                 Program::FromLink => sysctl::drop_unicast_in_broadcasts(ifname)?,
-                Program::FromGateway => loaded.vxlan_port.set(0, vxlan_port, 0).map_err(|error| {
+                Program::FromGateway => loaded.vxlan_port.set(0, &vxlan_port, 0).map_err(|error| {
                     KernelError::Impossible(format!("cannot give the VXLAN port to the filter of {ifname}: {error}"))
                 })?,
                 Program::ToLink | Program::ToGateway | Program::ToPort => {}

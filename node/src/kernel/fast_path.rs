@@ -9,8 +9,8 @@ use std::error::Error;
 use std::sync::Arc;
 
 use aya::maps::{HashMap, Map, MapData, MapError, PerCpuArray, ProgramArray};
-use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
-use aya::programs::{LinkOrder, ProgramError, ProgramFd, TcAttachType};
+use aya::programs::tc::SchedClassifierLink;
+use aya::programs::{ProgramError, ProgramFd, TcAttachType};
 use aya::{Ebpf, Pod};
 use parking_lot::Mutex;
 use pontoon_rules::dataplane::card::CardObstacle;
@@ -191,7 +191,7 @@ impl FastPath {
         accelerator: &Accelerator,
         is_in_use: bool,
     ) -> Result<(), KernelError> {
-        self.ports.insert(port, maps::encode_port(accelerator), BPF_ANY).map_err(failed("add a port"))?;
+        self.ports.insert(&port, &maps::encode_port(accelerator), BPF_ANY).map_err(failed("add a port"))?;
         if let Some(mac) = accelerator.mac {
             let entry = neighbour::on_bridge(&overlay.netlink.handle, port, mac);
             neighbour::set(&mut overlay.netlink, entry).map_err(failed("add a forwarding entry"))?;
@@ -223,12 +223,7 @@ impl FastPath {
             Hook::Egress(_) => TcAttachType::Egress,
         };
 
-        let attach = || {
-            let mut object = self.object.lock();
-            let program = bpf::classifier(&mut object, program)?;
-            let id = program.attach_with_options(port, direction, TcAttachOptions::TcxOrder(LinkOrder::last()))?;
-            program.take_link(id)
-        };
+        let attach = || bpf::attach_last(&mut self.object.lock(), program, port, direction);
         let link = overlay.enter(|| attach().map_err(failed("add a TCX link")))?;
 
         self.tcx_links.insert(hook, link);
@@ -265,7 +260,7 @@ impl FastPath {
     /// Adds or changes a shortcut to the port with this index.
     pub(super) fn put_shortcut(&mut self, port: u32, shortcut: &Shortcut) -> Result<(), KernelError> {
         let key = maps::encode_station(shortcut.vni, Some(shortcut.mac));
-        self.shortcuts.insert(key, [port, shortcut.local.into()], BPF_ANY).map_err(failed("add a destination"))
+        self.shortcuts.insert(&key, &[port, shortcut.local.into()], BPF_ANY).map_err(failed("add a destination"))
     }
 
     pub(super) fn remove_shortcut(&mut self, shortcut: &Shortcut) -> Result<(), KernelError> {

@@ -29,7 +29,7 @@ pub(super) struct Hooks {
 
 impl Hooks {
     pub(super) fn open(filter: Filter) -> io::Result<Self> {
-        let has_tcx = SchedClassifier::query_tcx("lo", TcAttachType::Ingress).is_ok();
+        let has_tcx = SchedClassifier::query_tcx(c"lo", TcAttachType::Ingress).is_ok();
         Ok(Self { netlink: Netlink::open()?, filter, has_tcx })
     }
 
@@ -51,7 +51,7 @@ impl Hooks {
         }
 
         let side = if matches!(hook, Hook::Ingress(_)) { TcAttachType::Ingress } else { TcAttachType::Egress };
-        let (_, programs) = SchedClassifier::query_tcx(&link.name, side)?;
+        let (_, programs) = SchedClassifier::query_tcx(link.index, side)?;
         Ok(programs.into_iter().find(|program| program.name().starts_with(prefix(self.filter))))
     }
 

@@ -95,7 +95,7 @@ impl Interlock {
 
     /// Keeps a digest of the tables' elements where no change of nftables reaches it, and no full disk refuses it.
     pub(super) fn set_digest(&mut self, digest: u32) -> Result<(), Failure> {
-        Ok(self.ticket_map.insert(DIGEST_KEY, digest, BPF_ANY)?)
+        Ok(self.ticket_map.insert(&DIGEST_KEY, &digest, BPF_ANY)?)
     }
 
     /// Makes the changes that precede those of the tables: accepts the new tickets, opens ports, and begins a hold.
@@ -152,7 +152,7 @@ impl Interlock {
     fn permit(&mut self, tickets: &Tickets) -> Result<(), Failure> {
         for (&ticket, &is_enforced) in tickets {
             if self.tickets.get(&ticket) != Some(&is_enforced) {
-                self.ticket_map.insert(ticket, u32::from(is_enforced), BPF_ANY)?;
+                self.ticket_map.insert(&ticket, &u32::from(is_enforced), BPF_ANY)?;
                 self.tickets.insert(ticket, is_enforced);
             }
         }
@@ -204,7 +204,7 @@ impl Interlock {
         }
 
         if let Some(value) = value {
-            self.interface_map.insert(index, value, BPF_ANY)?;
+            self.interface_map.insert(&index, &value, BPF_ANY)?;
             self.interfaces.insert(index, value);
         } else {
             self.interface_map.remove(&index)?;

@@ -70,7 +70,7 @@ impl Programs {
         let mut has_moved = false;
         for index in [ends.port, ends.outer_port] {
             let key = [index, swap.own.is_ipv6().into()];
-            self.map.insert(key, value, BPF_ANY)?;
+            self.map.insert(&key, &value, BPF_ANY)?;
             has_moved |= written.insert(key, ends.port).is_some_and(|earlier| earlier != ends.port);
         }
         Ok(has_moved)

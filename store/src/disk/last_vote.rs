@@ -44,8 +44,9 @@ pub(crate) fn encode(identity: Identity, confirmed: Confirmed) -> [u8; RECORD_BY
     record[..16].copy_from_slice(&identity.cluster.0.to_le_bytes());
     let Confirmed { vote, made_by, index } = confirmed;
     let numbers = [identity.raft_id.0, vote.term, vote.raft_id, made_by.term, made_by.raft_id, index.0];
-    for (place, number) in record[16..].chunks_exact_mut(8).zip(numbers) {
-        place.copy_from_slice(&number.to_le_bytes());
+    let (places, _) = record[16..].as_chunks_mut();
+    for (place, number) in places.iter_mut().zip(numbers) {
+        *place = number.to_le_bytes();
     }
     let crc = crc32c::crc32c(&record[..RECORD_BYTES - 4]);
     record[RECORD_BYTES - 4..].copy_from_slice(&crc.to_le_bytes());

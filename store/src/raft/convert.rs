@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use openraft::raft::{
-    AppendEntriesRequest, StreamAppendError, StreamAppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest, VoteResponse,
 };
 use pontoon_proto::v1;
 use thiserror::Error;
@@ -159,27 +159,27 @@ pub(crate) fn append_in(request: v1::AppendRequest) -> Result<AppendEntriesReque
     })
 }
 
-pub(crate) fn appended_out(result: &StreamAppendResult<Types>) -> v1::AppendResponse {
+pub(crate) fn appended_out(result: &AppendResult<Types>) -> v1::AppendResponse {
     use v1::append_response::Result as Out;
     let result = match result {
         Ok(up_to) => Out::Success(v1::AppendSuccess { up_to: up_to.as_ref().map(log_id_out) }),
-        Err(StreamAppendError::Conflict(expect)) => {
+        Err(AppendError::Conflict { log_id: expect, hint: _ }) => {
             Out::Conflict(v1::AppendConflict { expect: Some(log_id_out(expect)) })
         }
-        Err(StreamAppendError::HigherVote(vote)) => Out::HigherVote(vote_out(vote)),
+        Err(AppendError::HigherVote(vote)) => Out::HigherVote(vote_out(vote)),
     };
     v1::AppendResponse { result: Some(result) }
 }
 
-pub(crate) fn appended_in(response: &v1::AppendResponse) -> Result<StreamAppendResult<Types>, Malformed> {
+pub(crate) fn appended_in(response: &v1::AppendResponse) -> Result<AppendResult<Types>, Malformed> {
     use v1::append_response::Result as In;
     match response.result.as_ref().ok_or(Malformed("the result of an append"))? {
         In::Success(success) => Ok(Ok(success.up_to.as_ref().map(log_id_in).transpose()?)),
         In::Conflict(conflict) => {
             let expect = conflict.expect.as_ref().ok_or(Malformed("the place of a conflict"))?;
-            Ok(Err(StreamAppendError::Conflict(log_id_in(expect)?)))
+            Ok(Err(AppendError::Conflict { log_id: log_id_in(expect)?, hint: None }))
         }
-        In::HigherVote(vote) => Ok(Err(StreamAppendError::HigherVote(vote_in(Some(vote))?))),
+        In::HigherVote(vote) => Ok(Err(AppendError::HigherVote(vote_in(Some(vote))?))),
     }
 }
 
@@ -187,14 +187,16 @@ pub(crate) fn vote_request_out(request: &VoteRequest<Types>) -> v1::VoteRequest 
     v1::VoteRequest {
         vote: Some(vote_out(&request.vote)),
         last_log_id: request.last_log_id.as_ref().map(log_id_out),
-        leadership_transfer: request.leadership_transfer,
+        leadership_transfer: request.leadership_transfer_from.is_some(),
     }
 }
 
-pub(crate) fn vote_request_in(request: &v1::VoteRequest) -> Result<VoteRequest<Types>, Malformed> {
+/// The message does not name the leader that has handed over, so the receiver's `own` vote stands for that leader. The early
+/// end of a lease is safe, because no read depends on the lease (docs/decisions/failover.md).
+pub(crate) fn vote_request_in(request: &v1::VoteRequest, own: Vote) -> Result<VoteRequest<Types>, Malformed> {
     let last_log_id = request.last_log_id.as_ref().map(log_id_in).transpose()?;
     let mut into = VoteRequest::new(vote_in(request.vote.as_ref())?, last_log_id);
-    into.leadership_transfer = request.leadership_transfer;
+    into.leadership_transfer_from = request.leadership_transfer.then_some(own);
     Ok(into)
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::StreamExt;
 use openraft::Raft;
-use openraft::raft::WriteResult;
+use openraft::raft::{WriteOption, WriteResult};
 use tokio::sync::{mpsc, oneshot};
 
 use super::state_machine::StateMachine;
@@ -32,7 +32,7 @@ pub(super) async fn commit(raft: Raft<Types, StateMachine>, mut queue: mpsc::Unb
             entries.push(entry);
             callers.push(caller);
         }
-        let Ok(mut results) = raft.client_write_many(entries).await else { return };
+        let Ok(mut results) = raft.client_write_many(entries, WriteOption::default()).await else { return };
         let answered = spawn(async move {
             for caller in callers {
                 let Some(Ok(result)) = results.next().await else { return };

@@ -45,7 +45,7 @@ impl Idle {
     }
 }
 
-/// Ends the idle mode when dropped, unless the leader's heartbeat has an answer by then. openraft cancels a late heartbeat.
+/// Ends the idle mode when dropped, unless the leader's heartbeat has an answer by then. A late heartbeat is cancelled.
 #[derive(Debug)]
 pub(super) struct EndUnlessAnswered(Option<Idle>);
 

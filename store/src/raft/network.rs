@@ -18,8 +18,8 @@ use openraft::network::{
     Backoff, NetBackoff, NetSnapshot, NetStreamAppend, NetTransferLeader, NetVote, RPCOption, RaftNetworkFactory,
 };
 use openraft::raft::{
-    AppendEntriesRequest, SnapshotResponse, StreamAppendError, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use pontoon_proto::v1;
@@ -37,9 +37,8 @@ use crate::disk::snapshot::SnapshotFile;
 use crate::model::confirmed::Confirmed;
 use crate::rt::{self, fs::File};
 
-/// Pause after a member was unreachable or refused entries. openraft's own backoff only delays requests on an open
-/// stream, not the opening of a stream. Without this pause, openraft tried a refusing member continuously. Once the
-/// member accepted entries, openraft first waited for the longest backoff.
+/// Pause after a member was unreachable or refused entries. openraft's own backoff begins only after several errors of
+/// some kinds, and by default grows, which would delay a member that is back.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Timeout for a follower's answer. A slow disk needs longer for a sync than openraft's default, which is three
@@ -54,7 +53,7 @@ const SNAPSHOT_IDLE: Duration = Duration::from_secs(30);
 const SNAPSHOT_CHUNK: usize = if cfg!(test) { 8 << 10 } else { 1 << 20 };
 
 type Rpc = RPCError<Types>;
-type AppendResults<'s> = BoxStream<'s, Result<StreamAppendResult<Types>, Rpc>>;
+type AppendResults<'s> = BoxStream<'s, Result<AppendResult<Types>, Rpc>>;
 
 /// Creates the clients for the other members.
 #[derive(Debug, Clone)]
@@ -119,7 +118,7 @@ struct HeartbeatStream {
 impl Member {
     /// Sends a heartbeat, on the stream of the previous heartbeat if possible. A failure or a cancelled call closes the
     /// stream, so that no late answer counts for a later heartbeat.
-    async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Result<StreamAppendResult<Types>, Rpc> {
+    async fn heartbeat(&mut self, request: AppendEntriesRequest<Types>) -> Result<AppendResult<Types>, Rpc> {
         let message = convert::append_out(&request, &self.confirmations.all(), self.idle.is_set());
         let waiting = self.idle.end_unless_answered();
         let (round, mut answered) = (self.rounds.current(), None);
@@ -144,9 +143,9 @@ impl Member {
     }
 
     /// Records the answer to a request: the member's acceptance of the leader, and the entries that the member confirms.
-    fn note_answer(&self, (vote, round): SentRequest, answer: &StreamAppendResult<Types>) {
+    fn note_answer(&self, (vote, round): SentRequest, answer: &AppendResult<Types>) {
         // A follower that lacks entries still accepts the vote.
-        if !matches!(answer, Err(StreamAppendError::HigherVote(_))) {
+        if !matches!(answer, Err(AppendError::HigherVote(_))) {
             self.rounds.note(self.target, vote.leader_id.term, round);
         }
         if let Ok(up_to) = answer {
@@ -238,15 +237,18 @@ impl NetTransferLeader<Types> for Member {
 }
 
 impl NetStreamAppend<Types> for Member {
-    fn stream_append<'s, S>(&'s mut self, input: S, _option: RPCOption) -> BoxFuture<'s, Result<AppendResults<'s>, Rpc>>
+    fn stream_append<'s, S>(&'s mut self, input: S, option: RPCOption) -> BoxFuture<'s, Result<AppendResults<'s>, Rpc>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
         Box::pin(async move {
             if self.purpose == Purpose::Control {
-                let answers = stream::unfold((self, input), |(member, mut input)| async move {
+                // openraft sends no further heartbeat to this member until the call ends.
+                let limit = option.hard_ttl();
+                let answers = stream::unfold((self, input), move |(member, mut input)| async move {
                     let request = input.next().await?;
-                    Some((member.heartbeat(request).await, (member, input)))
+                    let answer = rt::timeout(limit, member.heartbeat(request)).await;
+                    Some((answer.unwrap_or_else(|_| Err(silent(&member.peer.address))), (member, input)))
                 });
                 return Ok(answers.boxed());
             }
@@ -289,7 +291,7 @@ impl Member {
         &self,
         responses: &mut tonic::Streaming<v1::AppendResponse>,
         unanswered: &Unanswered,
-    ) -> Result<Option<StreamAppendResult<Types>>, Rpc> {
+    ) -> Result<Option<AppendResult<Types>>, Rpc> {
         let response = loop {
             let is_owed = !unanswered.lock().is_empty();
             match rt::timeout_at(Cadence::default().after(ANSWER_TIMEOUT), responses.message()).await {

@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
 use std::future::ready;
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -14,7 +13,7 @@ use openraft::raft::ClientWriteResponse;
 use openraft::{ChangeMembers, Raft, ReadPolicy, Snapshot};
 use pontoon_proto::v1;
 use thiserror::Error;
-use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tonic::{Status, Streaming};
 
@@ -125,7 +124,7 @@ impl RaftNode {
         let network = ClientFactory::new(channels.clone(), confirmations.clone(), rounds.clone(), idle.clone());
         let raft = Raft::new(settings.raft_id.0, Arc::new(config), network, log.clone(), machine).await;
         let raft = raft.map_err(|error| RaftFailure::new(&error))?;
-        let signals = Arc::new(Signals { may_lead: settings.may_lead.into(), broken: Notify::new() });
+        let signals = Arc::new(Signals::new(settings.may_lead));
         let (timing, cadence, end) =
             (settings.timing, Cadence::new(settings.timing.heartbeat), CancellationToken::new());
         let timers =
@@ -289,13 +288,12 @@ impl RaftNode {
 
     /// Allows or forbids this member to stand for election.
     pub(crate) fn let_lead(&self, may_lead: bool) {
-        self.signals.may_lead.store(may_lead, Ordering::Relaxed);
-        self.raft.runtime_config().elect(may_lead);
+        self.signals.change(&self.raft, |own| own.may_lead = may_lead);
     }
 
     /// Stands for election at once, if this member may lead.
     pub(crate) async fn elect(&self) {
-        if self.signals.may_lead.load(Ordering::Relaxed) {
+        if self.signals.may_lead() {
             // Fails only after the end of Raft.
             let _ = self.raft.trigger().elect(false).await;
         }
@@ -359,7 +357,7 @@ impl RaftNode {
     ///
     /// The request is incomplete, or Raft has stopped.
     pub(crate) async fn vote(&self, request: &v1::VoteRequest) -> Result<v1::VoteResponse, Status> {
-        let answer = self.raft.vote(convert::vote_request_in(request)?).await;
+        let answer = self.raft.vote(convert::vote_request_in(request, self.own_vote())?).await;
         Ok(convert::vote_response_out(&answer.map_err(|error| stopped(&error))?))
     }
 
@@ -369,7 +367,7 @@ impl RaftNode {
     ///
     /// See [`Self::vote`].
     pub(crate) async fn pre_vote(&self, request: &v1::VoteRequest) -> Result<v1::VoteResponse, Status> {
-        let answer = self.raft.pre_vote(convert::vote_request_in(request)?).await;
+        let answer = self.raft.pre_vote(convert::vote_request_in(request, self.own_vote())?).await;
         Ok(convert::vote_response_out(&answer.map_err(|error| stopped(&error))?))
     }
 

@@ -1,8 +1,8 @@
 //! Proof that a leader still led after the start of a read.
 //!
-//! openraft 0.10.0-alpha.37 credits an answer to every request that ends with the same entry (`drain_acked` in
-//! `replication/inflight_append_queue.rs`). A delayed answer then counts for a later request without entries, and a
-//! deposed leader would confirm a stale read. This module credits each answer only to its own request.
+//! openraft infers the request behind an answer from the answer's entry (`replication/inflight_append_queue.rs`), and
+//! compares times. If a delayed answer counted for a later request, a deposed leader would confirm a stale read. The
+//! transport knows the request for certain, so this module credits each answer only to its own request.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

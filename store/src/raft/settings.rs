@@ -68,6 +68,8 @@ impl RaftSettings {
             heartbeat_min_interval: Some(millis(self.timing.heartbeat / 4)),
             election_timeout_min: millis(self.timing.election_min),
             election_timeout_max: millis(self.timing.election_max),
+            // `Timers` sends the heartbeats.
+            enable_tick: false,
             enable_elect: self.may_lead,
             enable_pre_vote: Some(true),
             // A restarted leader needs a new election. Before the crash, the leader may have sent entries that its own

@@ -32,7 +32,7 @@ const MAX_EARLIER_HASHES: usize = 512;
 /// Maximum number of entries that are applied under one lock of the state.
 const BATCH_ENTRIES: usize = 512;
 
-type SnapshotOf = Snapshot<super::types::LeaderId, u64, super::types::RaftPeer, SnapshotFile>;
+type SnapshotOf = openraft::alias::SnapshotOf<Types, SnapshotFile>;
 
 /// Part of the state machine that the rest of the store can access.
 #[derive(Debug)]

@@ -10,7 +10,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::watch::WatchReceiver;
 
 use super::node::RaftNode;
-use super::types::{LogId, StoredMembership, Types, index_of};
+use super::types::{LogId, StoredMembership, Types, Vote, index_of};
 use crate::model::log_index::LogIndex;
 
 /// Raft's status at one moment. An observer knows only the term, the leader, the membership and the committed entry.
@@ -72,6 +72,11 @@ impl RaftNode {
         self.raft.metrics().borrow_watched().current_leader
     }
 
+    /// Returns this member's latest vote on disk.
+    pub(super) fn own_vote(&self) -> Vote {
+        self.raft.metrics().borrow_watched().vote
+    }
+
     /// Returns the latest membership, committed or not.
     pub(crate) fn membership(&self) -> Arc<StoredMembership> {
         Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
@@ -96,7 +101,7 @@ impl RaftNode {
 
     /// Waits until the known leader meets a condition. Returns false if Raft ends before.
     pub(crate) async fn wait_leader(&self, is_so: impl Fn(Option<u64>) -> bool) -> bool {
-        // The full metrics change with each entry, and would wake every pending write each time.
+        // The full metrics change with each step of an entry, and would wake every pending write of a leader each time.
         let mut metrics = self.raft.server_metrics();
         while !is_so(metrics.borrow_watched().current_leader) {
             if metrics.changed().await.is_err() {

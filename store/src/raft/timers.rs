@@ -1,10 +1,10 @@
 //! Timers of Raft: the heartbeats of a leader, and a follower's watch over its leader (docs/decisions/failover.md).
 //!
-//! openraft's own timer wakes five times for each heartbeat. That timer runs only while the member has no leader.
+//! openraft's own timers know neither the cadence nor the idle mode. Its timer for heartbeats never runs, and its timer
+//! for elections rests while the member follows a leader.
 
 use std::future::pending;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 #[cfg(not(feature = "sim"))]
@@ -13,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::TransferLeaderRequest;
 use openraft::{Raft, ServerState};
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::channel::Channels;
@@ -35,10 +36,36 @@ const QUIET_BEATS: u32 = 10;
 /// Inputs of the timers.
 #[derive(Debug)]
 pub(super) struct Signals {
-    /// True if the member may stand for election.
-    pub(super) may_lead: AtomicBool,
+    candidacy: Mutex<Candidacy>,
     /// Notified when a connection from a leader breaks.
     pub(super) broken: Notify,
+}
+
+/// The facts that switch openraft's timer for elections.
+#[derive(Debug)]
+pub(super) struct Candidacy {
+    /// True if the member may stand for election.
+    pub(super) may_lead: bool,
+    /// True while [`Timers`] watches a leader, or lets the voters stand in turn.
+    is_following: bool,
+}
+
+impl Signals {
+    pub(super) fn new(may_lead: bool) -> Self {
+        Self { candidacy: Mutex::new(Candidacy { may_lead, is_following: false }), broken: Notify::new() }
+    }
+
+    /// Returns whether the member may stand for election.
+    pub(super) fn may_lead(&self) -> bool {
+        self.candidacy.lock().may_lead
+    }
+
+    /// Changes a fact, and switches openraft's timer under the same lock, so that the latest change wins.
+    pub(super) fn change(&self, raft: &Raft<Types, StateMachine>, change: impl FnOnce(&mut Candidacy)) {
+        let mut candidacy = self.candidacy.lock();
+        change(&mut candidacy);
+        raft.runtime_config().elect(candidacy.may_lead && !candidacy.is_following);
+    }
 }
 
 /// Task that runs the timers.
@@ -51,15 +78,28 @@ pub(super) struct Timers {
     pub(super) signals: Arc<Signals>,
 }
 
+/// Returns whether vote, role and membership are the same. The metrics also change with each message of the leader.
+fn is_same_role(old: &RaftServerMetrics<Types>, new: &RaftServerMetrics<Types>) -> bool {
+    (old.vote, old.state, old.current_leader) == (new.vote, new.state, new.current_leader)
+        && old.membership_config == new.membership_config
+}
+
 impl Timers {
     /// Runs until Raft ends. Starts again after each change of the vote, the role or the membership.
     pub(super) async fn run(self) {
         let mut metrics = self.raft.server_metrics();
         loop {
             let server = metrics.borrow_and_update().clone();
+            let changed = async {
+                while is_same_role(&server, &metrics.borrow_and_update()) {
+                    metrics.changed().await.ok()?;
+                }
+                Some(())
+            };
+
             tokio::select! {
                 biased;
-                changed = metrics.changed() => if changed.is_err() { return },
+                changed = changed => if changed.is_none() { return },
                 () = self.step(&server) => {}
             }
         }
@@ -68,7 +108,7 @@ impl Timers {
     async fn step(&self, server: &RaftServerMetrics<Types>) {
         let leads = server.state == ServerState::Leader;
         let leader = server.current_leader.filter(|leader| *leader != server.id);
-        self.raft.runtime_config().tick(!leads && leader.is_none());
+        self.signals.change(&self.raft, |own| own.is_following = leader.is_some());
         self.idle.set(false);
         match leader {
             Some(leader) => self.follow(server, leader).await,
@@ -143,7 +183,6 @@ impl Timers {
                 let _ = self.raft.handle_transfer_leader(TransferLeaderRequest::new(server.vote, leader, None)).await;
             }
         }
-        self.raft.runtime_config().tick(true);
         self.idle.set(false);
         let lost = now();
         let is_back = || self.channels.silence().is_some_and(|silence| silence < now() - lost);
@@ -153,11 +192,13 @@ impl Timers {
             if is_back() {
                 return;
             }
-            if voter == server.id && self.signals.may_lead.load(Ordering::Relaxed) {
+            if voter == server.id && self.signals.may_lead() {
                 let _ = self.raft.trigger().elect(true).await;
             }
             sleep(TURN).await;
         }
+
+        self.signals.change(&self.raft, |own| own.is_following = false);
         while !is_back() {
             sleep_until(self.cadence.after(self.timing.heartbeat)).await;
         }

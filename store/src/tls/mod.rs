@@ -22,7 +22,6 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use pontoon_proto::v1;
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{ResolvesClientCert, Resumption};
-use rustls::crypto::ring::default_provider;
 use rustls::crypto::ring::sign::{any_ecdsa_type, any_eddsa_type};
 use rustls::crypto::{CryptoProvider, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, PrivatePkcs8KeyDer, ServerName, UnixTime};
@@ -177,7 +176,8 @@ impl NodeKey {
         let shown = Arc::new(CertifiedKey::new(vec![CertificateDer::from(own.clone())], Arc::clone(&key)));
         let now = RwLock::new(Now { shown, certified: None, authorities: Vec::new(), for_clients: None });
         let credentials = Arc::new(Credentials { key, now, generation: watch::channel(0).0 });
-        let provider = Arc::new(default_provider());
+        #[expect(deprecated, reason = "rustls prefers aws-lc-rs, whose C code each user would compile beside ring's")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
         let any = Arc::new(AnyKey(Arc::clone(&provider)));
         let mut accept = ServerConfig::builder_with_provider(Arc::clone(&provider))
             .with_protocol_versions(&[&TLS13])

@@ -119,7 +119,7 @@ fn follows_the_rules(far: &FarSide, netns: &Netns, client: &DnsClient) -> Result
     (100..200).try_for_each(|last| tcp(netns, public(last, false), 443).map(drop))?;
 
     let mut stuffed = question(PAY_NAME, RecordType::A)?;
-    stuffed.add_additional(Record::from_rdata(Name::root(), 1, RData::TXT(TXT::new(vec![SECRET.to_owned()]))));
+    stuffed.add_additional(Record::from_rdata(Name::root(), 1, RData::TXT(TXT::try_from(SECRET.to_owned())?)));
     ensure!(code_of(client, &stuffed)? == ResponseCode::NoError);
     has_no_secret(far)
 }

@@ -21,7 +21,7 @@ pub fn program(name: &str) -> Result<PathBuf> {
         Some(dir) => PathBuf::from(dir),
         None => {
             let test = env::current_exe().context("where is this test?")?;
-            test.ancestors().nth(2).context("the test is not in target/*/deps")?.to_owned()
+            test.ancestors().nth(5).context("the test is not in target/*/build/PACKAGE/HASH/out")?.to_owned()
         }
     };
     let path = dir.join(name);

@@ -107,7 +107,8 @@ fn neighbour_advertisement(address: Ipv6Addr, mac: Mac) -> Vec<u8> {
 
 /// Returns the Internet checksum (RFC 1071) of an even number of bytes.
 fn checksum(bytes: &[u8]) -> u16 {
-    let words = bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
+    let (pairs, _) = bytes.as_chunks();
+    let words = pairs.iter().copied().map(u16::from_be_bytes);
 
     !words.fold(0, |sum: u16, word| {
         let (sum, has_carry) = sum.overflowing_add(word);

@@ -39,7 +39,6 @@ const OPTIONS_START: [u8; 3] = [0, 0, 41];
 // The third byte of a header (RFC 1035, section 4.1.1).
 const FLAG_RESPONSE: u8 = 0x80;
 const OP_CODE_MASK: u8 = 0x78;
-const FLAG_TRUNCATED: u8 = 0x02;
 const FLAG_RECURSION_DESIRED: u8 = 0x01;
 
 // The fourth byte of a header.
@@ -351,28 +350,10 @@ fn response(message: &Message, limit: u16, kind: AnswerKind) -> Reaction {
 
 /// Encodes a message with as many answers as fit. Sets the truncation bit if answers are missing.
 fn emit(message: &Message, limit: u16) -> Option<Vec<u8>> {
-    let bytes = encode(message, limit)?;
-    let is_truncated = bytes[2] & FLAG_TRUNCATED != 0;
-    if !is_truncated || message.edns.is_none() {
-        return Some(bytes);
-    }
-
-    // The EDNS record must always be present (RFC 6891, section 6.1.1). Dropping one answer makes enough room.
-    let answer_count = u16::from_be_bytes([bytes[6], bytes[7]]);
-    let mut shorter = message.clone();
-    shorter.answers.truncate(usize::from(answer_count).saturating_sub(1));
-    shorter.metadata.truncation = true;
-    encode(&shorter, limit)
-}
-
-fn encode(message: &Message, limit: u16) -> Option<Vec<u8>> {
     let mut bytes = Vec::with_capacity(PLAIN_UDP_BYTES.into());
     let mut encoder = BinEncoder::new(&mut bytes);
     encoder.set_max_size(limit);
     message.emit(&mut encoder).ok()?;
-
-    // Remove the partial record that did not fit.
-    encoder.trim();
     Some(bytes)
 }
 

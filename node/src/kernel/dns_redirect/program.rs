@@ -77,8 +77,8 @@ impl Program {
         let mut loaded = bpf::load(PROGRAM)?;
 
         let mut port_map = Array::try_from(map(&mut loaded, "PORTS"))?;
-        port_map.set(UDP, u32::from(ports.udp), BPF_ANY)?;
-        port_map.set(TCP, u32::from(ports.tcp), BPF_ANY)?;
+        port_map.set(UDP, &u32::from(ports.udp), BPF_ANY)?;
+        port_map.set(TCP, &u32::from(ports.tcp), BPF_ANY)?;
         let mut sockets = SockMap::try_from(map(&mut loaded, "SOCKETS"))?;
         sockets.set(UDP, udp, BPF_ANY)?;
         sockets.set(TCP, tcp, BPF_ANY)?;
@@ -202,7 +202,7 @@ fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
 }
 
 fn write_deadline(loaded: &mut Ebpf, deadline: u64) -> Result<(), MapError> {
-    Array::try_from(map(loaded, "DEADLINE"))?.set(DEADLINE_KEY, deadline, BPF_ANY)
+    Array::try_from(map(loaded, "DEADLINE"))?.set(DEADLINE_KEY, &deadline, BPF_ANY)
 }
 
 /// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::thread;
 
 use aya::maps::{Array, HashMap, MapData, PerCpuArray};
-use aya::programs::tc::{SchedClassifierLink, TcAttachOptions};
-use aya::programs::{LinkOrder, SchedClassifier, TcAttachType};
+use aya::programs::TcAttachType;
+use aya::programs::tc::SchedClassifierLink;
 use aya::{Ebpf, Pod};
 use parking_lot::Mutex;
 use pontoon_rules::dataplane::card::{CardObstacle, CardReport, NextHops};
@@ -172,7 +172,7 @@ impl FastCard {
             // The VXLAN device carries the frames for which a full map has no room.
             let station = maps::encode_station(*vni, Some(*mac));
             if let Some(vtep) = wanted
-                && self.remotes.insert(station, vtep.octets(), BPF_ANY).is_ok()
+                && self.remotes.insert(&station, &vtep.octets(), BPF_ANY).is_ok()
             {
                 self.copied.insert(key.clone(), *vtep);
             } else if self.remotes.remove(&station).is_ok() {
@@ -239,7 +239,7 @@ impl CardState {
         let own = u32::from_ne_bytes(address.octets());
         let ttl = host::default_ttl().map_err(failed("read ip_default_ttl")).map_err(failure)?;
         let card = [facts.index, facts.mtu, host_end, overlay_end, own, self.admission.port.into(), ttl];
-        self.card.set(0, card, BPF_ANY).map_err(failed("describe the card")).map_err(failure)?;
+        self.card.set(0, &card, BPF_ANY).map_err(failed("describe the card")).map_err(failure)?;
 
         // The programs of others must see each packet first.
         if last_program != Some(self.program.id) {
@@ -265,11 +265,7 @@ impl CardState {
         self.link = None;
 
         let mut object = self.object.lock();
-        let link = bpf::classifier(&mut object, self.program.name).and_then(|program: &mut SchedClassifier| {
-            let order = TcAttachOptions::TcxOrder(LinkOrder::last());
-            let id = program.attach_with_options(&self.setting.name, TcAttachType::Ingress, order)?;
-            program.take_link(id)
-        });
+        let link = bpf::attach_last(&mut object, self.program.name, &self.setting.name, TcAttachType::Ingress);
         self.link = Some(link.map_err(failed("attach the card's program"))?);
         Ok(())
     }
@@ -283,7 +279,7 @@ fn fill<K: Pod + Ord>(map: &mut HashMap<MapData, K, K>, wanted: BTreeMap<K, K>) 
         map.remove(key).map_err(failed("remove an entry"))?;
     }
     for (key, value) in wanted.into_iter().filter(|(key, value)| present.get(key) != Some(value)) {
-        map.insert(key, value, BPF_ANY).map_err(failed("add an entry"))?;
+        map.insert(&key, &value, BPF_ANY).map_err(failed("add an entry"))?;
     }
     Ok(())
 }

@@ -70,7 +70,11 @@ impl Slot {
     /// Creates and removes networks until the clients must stop. Returns the slot in its final state.
     pub(crate) async fn work(mut self) -> Result<Self> {
         let mut tick = paced(PACE);
-        while self.shared.written.load(Ordering::Relaxed) < self.shared.labels_alone && self.goes_on(&mut tick).await {}
+        while self.shared.written.load(Ordering::Relaxed) < self.shared.labels_alone {
+            if !self.goes_on(&mut tick).await {
+                break;
+            }
+        }
         for generation in 0_u64.. {
             if !self.live(generation, &mut tick).await? {
                 break;

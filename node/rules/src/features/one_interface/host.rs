@@ -90,7 +90,7 @@ impl HostAccess {
         let route = |to, source| HostRoute::Bridge { to, bridge: swap.bridge.clone(), source, mtu };
 
         // A UDP server at the wildcard answers from the source of the route. IPv6 takes only an interface's address there.
-        let source = Some(gateway).filter(|_| outer.is_ipv4() && swap.host != HostRole::None);
+        let source = (outer.is_ipv4() && swap.host != HostRole::None).then_some(gateway);
         if source.is_some() || mtu.is_some() {
             self.routes.insert(route(outer, source));
         }

@@ -48,7 +48,11 @@ fn a_fresh_query_has_no_other_data_of_the_client() {
     let mut stuffed = query();
     edns.options_mut().insert(EdnsOption::Unknown(65_001, b"secret".to_vec()));
     stuffed.set_edns(edns);
-    stuffed.add_additional(Record::from_rdata(name("secret."), 1, RData::TXT(TXT::new(vec!["secret".to_owned()]))));
+    stuffed.add_additional(Record::from_rdata(
+        name("secret."),
+        1,
+        RData::TXT(TXT::try_from("secret".to_owned()).unwrap()),
+    ));
 
     assert_eq!(fresh(&stuffed).bytes, fresh(&plain).bytes);
 }

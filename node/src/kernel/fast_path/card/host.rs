@@ -22,8 +22,8 @@ use rtnetlink::MulticastGroup::{Ipv4Ifaddr, Ipv4Route, Ipv4Rule, Link, Tc};
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::fast_path::failed;
 use crate::kernel::fast_path::filter::{self, Hook};
-use crate::kernel::link;
 use crate::kernel::socket::{HEADER_BYTES, Netlink, attribute, connect};
+use crate::kernel::{bpf, link};
 
 /// Time between two checks without an event, in milliseconds. A learned path MTU, a sysctl and a program of TCX have no
 /// event.
@@ -65,7 +65,9 @@ pub(super) fn default_ttl() -> io::Result<u32> {
 
 /// Returns the id of the last program of TCX at the ingress of an interface: `bpftool net show dev NAME`.
 pub(super) fn last_program(name: &str) -> Result<Option<u32>, CardObstacle> {
-    match SchedClassifier::query_tcx(name, TcAttachType::Ingress) {
+    let query = || SchedClassifier::query_tcx(&bpf::c_name(name)?, TcAttachType::Ingress);
+
+    match query() {
         Ok((_, programs)) => Ok(programs.last().map(|program| program.id())),
         Err(ProgramError::SyscallError(error)) if error.io_error.raw_os_error() == Some(libc::EINVAL) => {
             Err(CardObstacle::OldKernel)
