@@ -29,8 +29,12 @@ fn address_of(cluster: &Cluster, server: &str) -> Result<IpAddr> {
 
 /// Connects from `client` to an address, and returns both ends. The server listens only at its own address.
 fn connect(cluster: &Cluster, to: IpAddr, server: &str) -> Result<[TcpStream; 2]> {
-    let own = address_of(cluster, server)?;
-    let listener = cluster.engine(SERVERS).netns(server)?.enter(|| Ok(TcpListener::bind((own, PORT))?))?;
+    connect_to_host(cluster, SERVERS, to, server)
+}
+
+fn connect_to_host(cluster: &Cluster, host: usize, to: IpAddr, server: &str) -> Result<[TcpStream; 2]> {
+    let own = wait_for(&format!("{server} to run"), SOON * 2, || address(cluster, host, "app", server))?;
+    let listener = cluster.engine(host).netns(server)?.enter(|| Ok(TcpListener::bind((own, PORT))?))?;
 
     let client = cluster.engine(0).netns("client")?;
     let calling = wait_for(&format!("{to} to lead to {server} at {own}"), SOON, || {
@@ -255,7 +259,7 @@ fn containers_get_their_addresses_back_on_a_network_that_was_created_again() -> 
         ensure!(after == before, "{before:?} have become {after:?}");
 
         remove_app(cluster, "api db")?;
-        unannounced_containers_get_their_addresses_back(cluster, before)?;
+        the_addresses_lead_to_unannounced_containers(cluster, before)?;
         a_late_report_leaves_no_network_of_compose(cluster)
     })
 }
@@ -270,8 +274,8 @@ fn remove_app(cluster: &Cluster, containers: &str) -> Result<()> {
 }
 
 /// The daemon misses the creation of the containers, as it does when the events are late.
-fn unannounced_containers_get_their_addresses_back(cluster: &mut Cluster, before: [IpAddr; 2]) -> Result<()> {
-    let names = ["stranger", "api", "db"];
+fn the_addresses_lead_to_unannounced_containers(cluster: &mut Cluster, before: [IpAddr; 2]) -> Result<()> {
+    let names = ["client", "api", "db"];
     cluster.engine(0).docker(&format!("{CREATE} app"))?;
 
     cluster.daemon(0).term()?;
@@ -284,9 +288,9 @@ fn unannounced_containers_get_their_addresses_back(cluster: &mut Cluster, before
     for name in names {
         cluster.engine(0).docker(&format!("start {name}"))?;
     }
-    let after = [address(cluster, 0, "app", "api")?, address(cluster, 0, "app", "db")?];
-    ensure!(after == before, "{before:?} have become {after:?}");
-    Ok(())
+
+    connect_to_host(cluster, 0, before[0], "api")?;
+    connect_to_host(cluster, 0, before[1], "db").map(drop)
 }
 
 /// On a busy host, the cluster learns of a container's removal only seconds after Compose has removed the network.
