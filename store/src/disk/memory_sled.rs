@@ -218,6 +218,7 @@ fn decode(body: &[u8]) -> Option<Batch> {
         fields.push(field.to_vec());
         rest = after;
     }
-    let changes = fields.chunks_exact(3).map(|field| (field[0].clone(), (field[1] == [1]).then(|| field[2].clone())));
+    let (changes, _) = fields.as_chunks();
+    let changes = changes.iter().map(|[key, is_set, value]| (key.clone(), (*is_set == [1]).then(|| value.clone())));
     (fields.len() % 3 == 0).then(|| Batch(changes.collect()))
 }

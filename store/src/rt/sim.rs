@@ -1,7 +1,8 @@
-//! Simulated environment for tests of whole clusters, based on openraft's simulated runtime. The environment has hosts
+//! Simulated environment for tests of whole clusters. The environment has hosts
 //! that can be paused and killed ([`host`]), disks that lose unsynced data ([`fs`]), and links that can be slow or cut
 //! ([`link`]). Everything runs on one thread and is determined by one seed.
 
+mod executor;
 pub mod fs;
 mod host;
 pub mod link;
@@ -16,26 +17,26 @@ use std::time::Duration;
 
 use openraft::OptionalSend;
 use openraft::async_runtime::AsyncRuntime;
-pub use openraft_rt_sim::Elapsed;
-use openraft_rt_sim::{SimJoinError, SimJoinHandle, SimRuntime, SimSleep, SimTimeout};
-use rand::RngExt;
+use openraft::impls::TokioRuntime;
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
 
+pub use executor::JoinHandle;
+use executor::{Executor, JoinError};
 pub use host::{Flaw, Host, Run};
 pub use rng::SimRng;
-pub use time::{EPOCH, Instant, now, origin, sleep, sleep_until, timeout, timeout_at, wall_clock};
+pub use time::{EPOCH, Elapsed, Instant, now, origin, sleep, sleep_until, timeout, timeout_at, wall_clock};
+use time::{Sleep, Timeout};
 
-/// Handle of a task.
-pub type JoinHandle<T> = SimJoinHandle<T>;
-
-/// openraft's simulated runtime. Each task belongs to the host that spawned the task.
-pub struct Runtime(SimRuntime);
+/// The simulated runtime. Each task belongs to the host that spawned the task.
+///
+/// The crate openraft-rt-sim would do, but does not compile with openraft 0.10.2.
+pub struct Runtime(Executor);
 
 impl Runtime {
     /// Creates a runtime that is determined by a seed. With `traced`, the runtime records every step.
     pub fn with_seed(seed: u64, traced: bool) -> Self {
-        let mut runtime = SimRuntime::with_seed(seed);
-        runtime.record_trace(traced);
-        Self(runtime)
+        Self(Executor::new(seed, traced))
     }
 
     /// Returns the steps recorded so far.
@@ -51,13 +52,13 @@ impl fmt::Debug for Runtime {
 }
 
 impl AsyncRuntime for Runtime {
-    type JoinError = SimJoinError;
-    type JoinHandle<T: OptionalSend + 'static> = SimJoinHandle<T>;
-    type Sleep = SimSleep;
+    type JoinError = JoinError;
+    type JoinHandle<T: OptionalSend + 'static> = JoinHandle<T>;
+    type Sleep = Sleep;
     type Instant = Instant;
     type TimeoutError = Elapsed;
-    type Timeout<R, T: Future<Output = R> + OptionalSend> = SimTimeout<T>;
-    type ThreadLocalRng = <SimRuntime as AsyncRuntime>::ThreadLocalRng;
+    type Timeout<R, T: Future<Output = R> + OptionalSend> = Timeout<T>;
+    type ThreadLocalRng = SmallRng;
 
     fn spawn<T>(future: T) -> Self::JoinHandle<T::Output>
     where
@@ -65,13 +66,13 @@ impl AsyncRuntime for Runtime {
         T::Output: OptionalSend + 'static,
     {
         match Run::current() {
-            Some(run) => SimRuntime::spawn(run.scope(future)),
-            None => SimRuntime::spawn(future),
+            Some(run) => executor::spawn(run.scope(future)),
+            None => executor::spawn(future),
         }
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
-        SimRuntime::sleep(duration)
+        sleep(duration)
     }
 
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
@@ -79,7 +80,7 @@ impl AsyncRuntime for Runtime {
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
-        SimRuntime::timeout(duration, future)
+        timeout(duration, future)
     }
 
     fn timeout_at<R, F: Future<Output = R> + OptionalSend>(deadline: Self::Instant, future: F) -> Self::Timeout<R, F> {
@@ -87,17 +88,17 @@ impl AsyncRuntime for Runtime {
     }
 
     fn is_panic(join_error: &Self::JoinError) -> bool {
-        SimRuntime::is_panic(join_error)
+        *join_error == JoinError::Panicked
     }
 
     fn thread_rng() -> Self::ThreadLocalRng {
-        SimRuntime::thread_rng()
+        SmallRng::seed_from_u64(executor::world().lock().rng.below(u64::MAX))
     }
 
-    type Mpsc = <SimRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <SimRuntime as AsyncRuntime>::Watch;
-    type Oneshot = <SimRuntime as AsyncRuntime>::Oneshot;
-    type Mutex<T: OptionalSend + 'static> = <SimRuntime as AsyncRuntime>::Mutex<T>;
+    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
+    type Watch = watch::Channels;
+    type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
+    type Mutex<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
     fn new(_threads: usize) -> Self {
         Self::with_seed(0, false)
@@ -156,7 +157,7 @@ impl NoPanic {
 
 /// Returns a number that the seed determines.
 pub fn random() -> u64 {
-    SimRuntime::thread_rng().random()
+    Runtime::thread_rng().random()
 }
 
 /// Waits until all earlier operations on the host's files have ended.
@@ -177,7 +178,7 @@ impl Thread {
     /// # Errors
     ///
     /// Never fails; the real version reports a panic.
-    pub fn join(self) -> Result<(), SimJoinError> {
+    pub fn join(self) -> Result<(), JoinError> {
         Ok(())
     }
 }

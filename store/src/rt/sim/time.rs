@@ -1,12 +1,14 @@
 //! The simulated clock, with the methods of tokio's that the store and the daemon use.
 
+use std::fmt;
 use std::ops::{Add, AddAssign, Sub, SubAssign};
+use std::pin::Pin;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use openraft::Instant as _;
-use openraft::async_runtime::AsyncRuntime;
-use openraft_rt_sim::{SimInstant, SimRuntime, SimSleep, SimTimeout};
+use futures::FutureExt;
 
+use super::executor::{START, Shared, world};
 use crate::model::time::Timestamp;
 
 /// Start time of every simulation.
@@ -14,12 +16,12 @@ pub const EPOCH: Timestamp = Timestamp(1_790_000_000_000);
 
 /// Time of the simulated clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Instant(SimInstant);
+pub struct Instant(Duration);
 
 impl Instant {
     /// Returns the current time.
     pub fn now() -> Self {
-        Self(SimInstant::now())
+        Self(world().lock().now)
     }
 
     /// Returns the time that has passed since.
@@ -34,13 +36,21 @@ impl Instant {
 
     /// Returns the time since the start of the simulation.
     pub fn elapsed_since_start(self) -> Duration {
-        self.0.elapsed_since_start()
+        self.0.saturating_sub(START)
     }
 }
 
 impl openraft::Instant for Instant {
     fn now() -> Self {
         Self::now()
+    }
+
+    fn checked_add(&self, time: Duration) -> Option<Self> {
+        self.0.checked_add(time).map(Self)
+    }
+
+    fn checked_sub(&self, time: Duration) -> Option<Self> {
+        self.0.checked_sub(time).map(Self)
     }
 }
 
@@ -76,7 +86,64 @@ impl Sub for Instant {
     type Output = Duration;
 
     fn sub(self, earlier: Self) -> Duration {
-        self.0 - earlier.0
+        self.0.saturating_sub(earlier.0)
+    }
+}
+
+/// Future that ends at a time.
+pub struct Sleep {
+    world: Shared,
+    deadline: Duration,
+    /// Orders the timers with one deadline.
+    number: u64,
+}
+
+impl fmt::Debug for Sleep {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Sleep").field("deadline", &self.deadline).finish_non_exhaustive()
+    }
+}
+
+impl Future for Sleep {
+    type Output = ();
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
+        let mut world = self.world.lock();
+        if world.now >= self.deadline {
+            return Poll::Ready(());
+        }
+
+        world.timers.insert((self.deadline, self.number), context.waker().clone());
+        Poll::Pending
+    }
+}
+
+impl Drop for Sleep {
+    fn drop(&mut self) {
+        self.world.lock().timers.remove(&(self.deadline, self.number));
+    }
+}
+
+/// Error of a future that has not ended in time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("deadline has elapsed")]
+pub struct Elapsed(());
+
+/// Future with a deadline. As in tokio, a future that is ready at the deadline wins.
+#[derive(Debug)]
+pub struct Timeout<F> {
+    future: Pin<Box<F>>,
+    end: Sleep,
+}
+
+impl<F: Future> Future for Timeout<F> {
+    type Output = Result<F::Output, Elapsed>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        match self.future.poll_unpin(context) {
+            Poll::Ready(output) => Poll::Ready(Ok(output)),
+            Poll::Pending => self.end.poll_unpin(context).map(|()| Err(Elapsed(()))),
+        }
     }
 }
 
@@ -96,21 +163,23 @@ pub fn wall_clock() -> Timestamp {
 }
 
 /// Waits for a duration.
-pub fn sleep(duration: Duration) -> SimSleep {
-    SimRuntime::sleep(duration)
+pub fn sleep(duration: Duration) -> Sleep {
+    sleep_until(Instant(now().0.saturating_add(duration)))
 }
 
 /// Waits until a time.
-pub fn sleep_until(deadline: Instant) -> SimSleep {
-    SimRuntime::sleep_until(deadline.0)
+pub fn sleep_until(deadline: Instant) -> Sleep {
+    let world = world();
+    let number = world.lock().next_number();
+    Sleep { world, deadline: deadline.0, number }
 }
 
 /// Limits the duration of a future.
-pub fn timeout<F: Future + Send>(duration: Duration, future: F) -> SimTimeout<F> {
-    SimRuntime::timeout(duration, future)
+pub fn timeout<F: Future + Send>(duration: Duration, future: F) -> Timeout<F> {
+    Timeout { future: Box::pin(future), end: sleep(duration) }
 }
 
 /// Limits a future to a deadline.
-pub fn timeout_at<F: Future + Send>(deadline: Instant, future: F) -> SimTimeout<F> {
-    SimRuntime::timeout_at(deadline.0, future)
+pub fn timeout_at<F: Future + Send>(deadline: Instant, future: F) -> Timeout<F> {
+    Timeout { future: Box::pin(future), end: sleep_until(deadline) }
 }
