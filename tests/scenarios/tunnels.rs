@@ -92,6 +92,16 @@ fn shows(cluster: &Cluster, command: &str, pointer: &str, expected: Value) -> Re
     })
 }
 
+/// Waits until the kernel of a host has all changes that the first host has applied.
+fn wait_for_pass(cluster: &Cluster, host: usize) -> Result<()> {
+    let applied = cluster.status(0)?["applied_index"].as_u64().context("no index")?;
+    wait_for("the end of a pass", SOON, || {
+        let reconciled = cluster.status(host)?["data_plane"]["reconciled_index"].as_u64();
+        ensure!(reconciled >= Some(applied), "{reconciled:?} of {applied}");
+        Ok(())
+    })
+}
+
 fn key_of(cluster: &Cluster, node: &str) -> Result<Value> {
     Ok(cluster.cli(0).run(&format!("node inspect {node}"))?["node"]["node"]["tunnel"]["key"].clone())
 }
@@ -110,6 +120,9 @@ fn daemons_are_killed_at_each_step_of_a_switch_and_a_rotation() -> Result<()> {
                 cluster.cli(0).run(&format!("{ON} --detach"))?;
             }
             shows(cluster, "status", "/cluster/key_rotation/waiting", json!([ids[dead]]))?;
+
+            // A daemon that dies in its pass leaves tunnels with only some peers. The next step rightly waits for it.
+            wait_for_pass(cluster, 3 - dead)?;
             cluster.daemon(3 - dead).kill9()?;
             cluster.daemon(dead).up()?;
         }
