@@ -54,7 +54,8 @@ while usleep 500000; do
   number=$((number + 1))
   echo "$1 begins" >>/shared/history
   rows=$(timeout 5 /usr/lib/postgresql/17/bin/psql -XAtq 'host=postgres user=postgres connect_timeout=2' \
-    -c "insert into writes values ('$1', $number); $read") && echo "$1 wrote $number $rows" >>/shared/history
+    -c "insert into writes values ('$1', $number); $read" 2>>/shared/errors-$1) &&
+    echo "$1 wrote $number $rows" >>/shared/history
 done
 "#;
 
@@ -208,6 +209,20 @@ impl Postgres {
     /// Judges the latest reads.
     pub(crate) fn check(&self, record: &Record) {
         self.judge.lock().follow(record);
+    }
+
+    /// Notes the latest error of each client, and the warnings of its host.
+    pub(crate) fn describe(&self, cluster: &Cluster, record: &Record) {
+        for (host, name) in self.hosts.iter().enumerate() {
+            let errors = fs::read_to_string(self.folder.join(format!("shared/errors-{name}"))).unwrap_or_default();
+            let latest = errors.lines().rfind(|line| line.starts_with("psql:"));
+            record.note(format!("  the client on {name}: {}", latest.unwrap_or("no error")));
+
+            match cluster.cli(host).run("status") {
+                Ok(status) => record.note(format!("  {name} warns: {}", status["warnings"])),
+                Err(error) => record.note(format!("  {name}: {error:#}")),
+            }
+        }
     }
 
     /// Waits until the right copy acknowledges a further write of each of these hosts.

@@ -106,7 +106,8 @@ impl<'a> Stage<'a> {
     }
 
     fn wait_for_postgres(&self) -> Result<()> {
-        self.postgres.serves(&Vec::from_iter(0..self.writes.len()), RECOVERY, self.record)
+        let served = self.postgres.serves(&Vec::from_iter(0..self.writes.len()), RECOVERY, self.record);
+        served.inspect_err(|_| self.postgres.describe(self.cluster, self.record))
     }
 
     fn wait_for_balancers(&self) -> Result<()> {
