@@ -417,7 +417,17 @@ impl<'a> HostTable<'a> {
 
     /// Changes the table with the inputs of its pure functions, like [`Self::commit`].
     async fn change<R>(self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
-        self.commit(Unwritten::Discard, |table, _| self.with_context(|context| change(table, context))).await
+        let with_roles = |table: &mut Table, roles: &mut Arc<Roles>| {
+            let old = self.current();
+            self.with_context(|context| {
+                let result = change(table, context);
+                if let Some(current) = roles.after_reversal(context, &old, table) {
+                    *roles = Arc::new(current);
+                }
+                result
+            })
+        };
+        self.commit(Unwritten::Discard, with_roles).await
     }
 
     /// Applies `change` to copies of the table and of the roles. Writes changed copies to disk in one step, and then puts

@@ -11,6 +11,7 @@
 //! - `contest`: the decision on one container
 //! - `roles`: the containers of a host
 //! - `succession`: the past that a container gets from its volumes
+//! - `recovery`: the roles after damage to the disk
 //! - `exchange`: the takeovers and choices that a host has missed
 //! - `reasons`, `namesakes`: the texts about waiting containers, and about containers that only share a name
 
@@ -21,6 +22,7 @@ mod names;
 mod namesakes;
 mod own;
 mod reasons;
+mod recovery;
 mod rival;
 mod roles;
 mod round;

@@ -1,7 +1,9 @@
 //! The role follows the data: pauses, renamed projects, full disks, merges and open connections.
 
+use std::fs;
 use std::io::{ErrorKind, Read, Write};
 use std::net::{IpAddr, SocketAddr, TcpStream};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
@@ -72,6 +74,40 @@ fn a_deployment_with_a_pause_does_not_bring_the_old_database_back() -> Result<()
         new_db.serves(&BOTH, LATER)?;
         old_db.is_untouched_since(size)
     })
+}
+
+/// Each host gets the files of its table from before a choice.
+#[test]
+fn a_choice_outlasts_tables_that_go_back_in_time() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        let [old_db, new_db] = begin_on(cluster, 0)?;
+        new_db.compose(cluster, "up -d")?;
+        cluster.cli(1).run("choose db")?;
+        new_db.serves(&BOTH, LATER)?;
+        let earlier = [table_files(cluster, 0)?, table_files(cluster, 1)?];
+
+        cluster.cli(0).run("choose db")?;
+        old_db.serves(&BOTH, LATER)?;
+        new_db.compose(cluster, "restart db")?;
+        old_db.compose(cluster, "restart db")?;
+        cluster.wait_same_state()?;
+        let size = new_db.size()?;
+
+        BOTH.into_iter().try_for_each(|host| cluster.daemon(host).kill9())?;
+        earlier.iter().flatten().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
+        BOTH.into_iter().try_for_each(|host| cluster.daemon(host).up())?;
+
+        warns(cluster, 0, &["ledger-db-1 on h2 waits"])?;
+        old_db.serves(&BOTH, LATER)?;
+        new_db.is_untouched_since(size)
+    })
+}
+
+/// Returns the files of a host's table with their contents.
+fn table_files(cluster: &mut Cluster, host: usize) -> Result<Vec<(PathBuf, Vec<u8>)>> {
+    let folder = cluster.daemon(host).data_dir().join("table");
+    let paths = ["even", "odd"].map(|name| folder.join(name));
+    paths.into_iter().map(|path| Ok((path.clone(), fs::read(path)?))).collect()
 }
 
 #[test]

@@ -44,7 +44,7 @@ pub struct Roles {
     pub(super) stale_volumes: BTreeMap<String, StaleVolumes>,
     /// Latest time at which the histories were true, in milliseconds since the Unix epoch.
     #[serde(default)]
-    checked: u64,
+    pub(super) checked: u64,
 }
 
 impl Roles {
@@ -66,29 +66,6 @@ impl Roles {
             if has_booted && own.role.phase == Phase::Serving {
                 own.role.phase = Phase::Confirming;
             }
-        }
-    }
-
-    /// Takes the roles that are missing from the rows of a table that was just read or rebuilt. A waiting container
-    /// would otherwise count as new, and take the role from a host that is cut off.
-    pub fn recover(&mut self, table: &Table) {
-        for (row, mut role) in labelled_rows(table).filter(|(_, role)| role.phase != Phase::New) {
-            if self.containers.values().any(|own| own.id == row.endpoint.container_id) {
-                continue;
-            }
-
-            // A row does not tell whether the host has booted since.
-            if role.phase == Phase::Serving {
-                role.phase = Phase::Confirming;
-            }
-            let mut history = row.workload.as_ref().map(History::of).unwrap_or_default();
-            if let Served::Since(begin) = history.served {
-                history.served = Served::Until(begin.max(self.checked));
-            }
-
-            let mut own = placed(OwnContainer { history, ..OwnContainer::new(role) }, table, row);
-            own.guess_history();
-            self.containers.entry(row.endpoint.name.clone()).or_insert(own);
         }
     }
 
@@ -384,13 +361,13 @@ impl Roles {
 }
 
 /// Returns the rows of the containers with the label, each with its role.
-fn labelled_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
+pub(super) fn labelled_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
     let rows = table.holdings.values().flat_map(|holding| holding.rows());
     let of_engine = rows.filter(|row| row.endpoint.owner() == Owner::Engine);
     of_engine.filter_map(|row| Some((row, Role::of(row.workload.as_ref()?)?)))
 }
 
-fn has_row(table: &Table, name: &str, own: &OwnContainer) -> bool {
+pub(super) fn has_row(table: &Table, name: &str, own: &OwnContainer) -> bool {
     labelled_rows(table).any(|(row, _)| row.endpoint.name == name || row.endpoint.container_id == own.id)
 }
 
@@ -405,7 +382,7 @@ fn is_akin(group: &str, other: &str) -> bool {
 }
 
 /// Returns a container with the id, the networks and the names of a row's container.
-fn placed(own: OwnContainer, table: &Table, row: &Row) -> OwnContainer {
+pub(super) fn placed(own: OwnContainer, table: &Table, row: &Row) -> OwnContainer {
     let id = row.endpoint.container_id.clone();
     let rows = labelled_rows(table).filter(|(other, _)| other.endpoint.container_id == id);
     let names: BTreeMap<u64, Names> =

@@ -68,7 +68,7 @@ impl Roles {
     }
 
     /// Records the volumes that a stale container no longer has, unless another container has them.
-    fn keep_stale_volumes(&mut self, name: &str, own: &OwnContainer, kept: &Volumes) {
+    pub(super) fn keep_stale_volumes(&mut self, name: &str, own: &OwnContainer, kept: &Volumes) {
         let given_up = self.all().fold(&own.births() - &kept.births, |rest, (_, other)| &rest - &other.births());
 
         if own.history.is_stale && !given_up.is_empty() {

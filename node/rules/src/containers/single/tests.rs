@@ -1,6 +1,7 @@
 //! Hosts with a table and roles each. A host's view has the rows of another host as of their latest contact.
 
 mod past;
+mod reversals;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

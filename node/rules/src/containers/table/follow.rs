@@ -32,6 +32,14 @@ impl Table {
         table
     }
 
+    /// Returns whether an earlier version of this table went back in time, and has imported the log's rows since.
+    pub(crate) fn has_caught_up_since(&self, old: &Self) -> bool {
+        let unknown = Holding::default();
+        self.holdings.iter().any(|(network, holding)| {
+            old.holdings.get(network).map_or(&unknown, Arc::as_ref).is_reverted(holding.stock.reports)
+        })
+    }
+
     /// Updates the holding of a network. Returns the replica with the takeovers and the drafts that the log lacks.
     pub(super) fn follow<'a>(&mut self, context: Context<'a>, id: NetworkId) -> Cow<'a, State> {
         self.follow_after(&Comparison::default(), context, id)

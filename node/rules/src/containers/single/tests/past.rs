@@ -27,7 +27,7 @@ impl Hosts {
     }
 
     /// Starts the service `db` of a project with volumes. The containers of all projects are rivals.
-    fn deploy_with(&mut self, id: u64, project: &str, births: &[u64]) {
+    pub(super) fn deploy_with(&mut self, id: u64, project: &str, births: &[u64]) {
         let mut labels = of_service(&[("pontoon.single", "true"), (compose::PROJECT, project)]);
         add_networks(&mut labels, std::iter::empty());
         add_volumes(&mut labels, &Vec::from_iter(births.iter().map(|birth| Duration::from_secs(*birth))));
@@ -39,7 +39,7 @@ impl Hosts {
 
     /// Starts the container `PROJECT-SERVICE` with volumes, in place of the container with its name. The volumes that
     /// are born after the time 100 are empty.
-    fn start_with(&mut self, id: u64, [project, service]: [&str; 2], births: &[u64]) {
+    pub(super) fn start_with(&mut self, id: u64, [project, service]: [&str; 2], births: &[u64]) {
         let mut labels =
             labels(&[("pontoon.single", "true"), (compose::PROJECT, project), (compose::SERVICE, service)]);
         add_volumes(&mut labels, &Vec::from_iter(births.iter().map(|birth| Duration::from_secs(*birth))));
@@ -52,7 +52,7 @@ impl Hosts {
     }
 
     /// Returns two hosts with the service [`DB`]. The first has lost its role, with these volumes.
-    fn with_stale_volumes(births: &[u64]) -> Self {
+    pub(super) fn with_stale_volumes(births: &[u64]) -> Self {
         let mut hosts = Self::new(2);
         hosts.start_with(1, DB, births);
         hosts.host(1).outage = Some(Outage::HostDown);
@@ -64,13 +64,13 @@ impl Hosts {
         hosts
     }
 
-    fn choose_named(&mut self, id: u64, name: &str) {
+    pub(super) fn choose_named(&mut self, id: u64, name: &str) {
         self.with_round(id, |roles, round| roles.choose(name, round));
         self.settle();
     }
 }
 
-const DB: [&str; 2] = ["shop", "db"];
+pub(super) const DB: [&str; 2] = ["shop", "db"];
 
 #[test]
 fn a_copy_that_has_lost_its_role_serves_again_only_after_a_choice() {

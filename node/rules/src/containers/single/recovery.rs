@@ -1,0 +1,95 @@
+//! The roles after damage to the disk. The rows in the log have a copy of each role.
+
+use pontoon_model::report::Row;
+
+use super::history::{History, Served};
+use super::own::OwnContainer;
+use super::rival::{Phase, Rival, Role};
+use super::roles::{Roles, has_row, labelled_rows, placed};
+use super::volumes::Volumes;
+use crate::containers::table::{Context, Table};
+
+impl Roles {
+    /// Takes the roles that are missing from the rows of a table that was just read or rebuilt. A waiting container
+    /// would otherwise count as new, and take the role from a host that is cut off.
+    pub fn recover(&mut self, table: &Table) {
+        for (row, role) in decided_rows(table) {
+            if self.containers.values().all(|own| own.id != row.endpoint.container_id) {
+                let recovered = self.recovered(table, row, role);
+                self.containers.entry(row.endpoint.name.clone()).or_insert(recovered);
+            }
+        }
+    }
+
+    /// Returns the roles after a change of the table; `None` unless the change has shown that the table went back in
+    /// time. The roles share its file, so they went back too.
+    pub fn after_reversal(&self, context: Context<'_>, old: &Table, new: &Table) -> Option<Self> {
+        new.has_caught_up_since(old).then(|| {
+            let mut roles = self.clone();
+            roles.catch_up(&Table::from_replica(context, |_| false));
+            roles
+        })
+    }
+
+    /// Takes each role that is newer in the rows of the log.
+    pub(super) fn catch_up(&mut self, logged: &Table) {
+        for (row, role) in decided_rows(logged) {
+            let name = &row.endpoint.name;
+            let mut recovered = OwnContainer { volumes: Volumes::of(row), ..self.recovered(logged, row, role) };
+            let is_same = |other: &String, own: &OwnContainer| other == name || own.id == recovered.id;
+            if self.all().any(|(other, own)| is_same(other, own) && age(own) >= age(&recovered)) {
+                continue;
+            }
+
+            // A renamed project has taken the role with its generation along. Its former name must not win the tie.
+            let me = row.endpoint.node;
+            let entries: Vec<Rival> = recovered.as_rivals(name, me).collect();
+            let is_former_name = |other: &String, own: &OwnContainer| {
+                own.role.phase.holds()
+                    && own.role.generation == recovered.role.generation
+                    && !has_row(logged, other, own)
+                    && entries.iter().any(|entry| own.competes_with(other, me, entry))
+            };
+
+            let is_outdated =
+                |other: &String, own: &mut OwnContainer| is_same(other, own) || is_former_name(other, own);
+            let mut outdated = Vec::from_iter(self.containers.extract_if(.., is_outdated));
+            outdated.extend(self.removed.remove_entry(name));
+
+            for (former_name, former) in outdated {
+                if let Some(volumes) = &recovered.volumes {
+                    self.keep_stale_volumes(&former_name, &former, volumes);
+                }
+                recovered.untold.extend(former.untold);
+            }
+            self.containers.insert(name.clone(), recovered);
+        }
+    }
+
+    /// Returns the container of a row, with the role and the history in that row.
+    fn recovered(&self, table: &Table, row: &Row, mut role: Role) -> OwnContainer {
+        // A row does not tell whether the host has booted since.
+        if role.phase == Phase::Serving {
+            role.phase = Phase::Confirming;
+        }
+
+        let mut history = row.workload.as_ref().map(History::of).unwrap_or_default();
+        if let Served::Since(begin) = history.served {
+            history.served = Served::Until(begin.max(self.checked));
+        }
+
+        let mut own = placed(OwnContainer { history, ..OwnContainer::new(role) }, table, row);
+        own.guess_history();
+        own
+    }
+}
+
+/// Returns the rows of the containers that their host has decided on.
+fn decided_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
+    labelled_rows(table).filter(|(_, role)| role.phase != Phase::New)
+}
+
+/// Returns the key that orders the records of one container in time. Only a new generation ends the staleness of data.
+fn age(own: &OwnContainer) -> (u64, bool) {
+    (own.role.generation, own.history.is_stale)
+}

@@ -1,0 +1,117 @@
+//! The file with the table and the roles goes back in time, and the log has the later rows.
+
+use super::past::DB;
+use super::*;
+use crate::containers::table::Context;
+
+impl Hosts {
+    /// Gives a host earlier roles, and lets it catch up with its rows.
+    fn revert(&mut self, id: u64, earlier: &Roles) {
+        self.change(id, |roles, logged| {
+            roles.clone_from(earlier);
+            roles.catch_up(logged);
+        });
+    }
+
+    /// Removes the service [`DB`] from the first host, which takes over from the dead second host with new volumes.
+    fn take_over_with_new_volumes(&mut self) {
+        self.remove(1, "shop-db");
+        self.host(2).outage = Some(Outage::HostDown);
+        self.start_with(1, DB, &[101]);
+        self.boot(2);
+        self.settle();
+    }
+}
+
+#[test]
+fn a_reversal_does_not_make_a_new_copy_stale() {
+    for was_removed in [false, true] {
+        let mut hosts = Hosts::with_stale_volumes(&[10]);
+        if was_removed {
+            hosts.remove(1, "shop-db");
+        }
+        let earlier = hosts.hosts[&1].roles.clone();
+        hosts.take_over_with_new_volumes();
+
+        hosts.revert(1, &earlier);
+        hosts.settle();
+        assert_eq!(hosts.serving(), [1]);
+
+        hosts.remove(1, "shop-db");
+        hosts.start_with(1, DB, &[10]);
+        assert!(hosts.serving().is_empty(), "the old volume is still stale");
+    }
+}
+
+#[test]
+fn a_reversal_does_not_let_a_stale_copy_serve_during_a_deployment_of_the_chosen_one() {
+    let mut hosts = Hosts::with_stale_volumes(&[10]);
+    let earlier = hosts.hosts[&2].roles.clone();
+    hosts.choose_named(1, "shop-db");
+    hosts.remove(1, "shop-db");
+    hosts.settle();
+
+    hosts.revert(2, &earlier);
+    hosts.settle();
+    assert!(hosts.serving().is_empty());
+}
+
+#[test]
+fn a_renamed_project_keeps_the_role_through_a_reversal() {
+    let mut hosts = Hosts::new(1);
+    hosts.deploy_with(1, "a", &[10]);
+    let earlier = hosts.hosts[&1].roles.clone();
+    hosts.own_rows(1).clear();
+    hosts.deploy_with(1, "b", &[10]);
+
+    hosts.revert(1, &earlier);
+    hosts.settle();
+    assert_eq!(hosts.serving(), [1]);
+}
+
+#[test]
+fn a_reversal_ends_no_role_of_another_database() {
+    let mut hosts = Hosts::new(1);
+    hosts.start_with(1, ["shop", "cache"], &[10]);
+    let earlier = hosts.hosts[&1].roles.clone();
+    hosts.own_rows(1).clear();
+    hosts.start_with(1, DB, &[20]);
+
+    hosts.revert(1, &earlier);
+    assert!(hosts.hosts[&1].roles.serves("shop-cache"));
+}
+
+#[test]
+fn roles_that_are_as_new_as_the_log_stay() {
+    let mut hosts = Hosts::with_stale_volumes(&[10]);
+    let earlier_rows = hosts.table(1);
+    hosts.choose_named(1, "shop-db");
+    let chosen = hosts.hosts[&1].roles.clone();
+
+    for logged in [earlier_rows, hosts.table(1)] {
+        let mut roles = chosen.clone();
+        roles.catch_up(&logged);
+        assert_eq!(roles, chosen);
+    }
+}
+
+#[test]
+fn only_a_table_that_has_missed_reports_changes_the_roles() {
+    let mut hosts = Hosts::new(1);
+    let replica = hosts.view(1);
+    let context = Context { replica: &replica, me: NodeId(1), now: hosts.now, random: 0, has_absent_hosts: false };
+    let mut with_reports = |reports| {
+        let mut table = hosts.table(1);
+        Arc::make_mut(table.holdings.get_mut(&NETWORK).unwrap()).apply(ReportContainers::empty(
+            NETWORK,
+            NodeId(1),
+            reports,
+        ));
+        table
+    };
+
+    let new = with_reports(5);
+    for (old, is_reverted) in [(with_reports(4), false), (with_reports(3), true), (Table::default(), true)] {
+        assert_eq!(Roles::default().after_reversal(context, &old, &new).is_some(), is_reverted);
+    }
+}
