@@ -260,8 +260,9 @@ impl Lab {
             format!("iifname {} oifname {} ether type != arp drop;", self.hosts[from].port, self.hosts[to].port)
         };
         let rules: String = pairs.iter().map(rule).collect();
+        // On Linux 6.1, `br_netfilter` skips a chain at priority 0.
         let table =
-            format!("table bridge cuts {{ chain forward {{ type filter hook forward priority 0; {rules} }}; }}");
+            format!("table bridge cuts {{ chain forward {{ type filter hook forward priority -200; {rules} }}; }}");
         self.lan.run("nft", &[&format!("add table bridge cuts; delete table bridge cuts; {table}")]).map(drop)
     }
 
