@@ -46,6 +46,31 @@ fn early_packets_forged_addresses_and_odd_frames_gain_nothing() -> Result<()> {
     })
 }
 
+/// Docker loads `br_netfilter`, which switches itself on in every namespace. A stopped daemon cannot switch it off.
+#[test]
+fn the_rules_hold_while_bridges_call_iptables() -> Result<()> {
+    on_enforced(|cluster| {
+        let web = Member::attach(cluster, 0, "web", "app", "")?;
+        let guest = Member::attach(cluster, 0, "guest", "app", "")?;
+        let near = Member::attach(cluster, 0, "near", "app", "--alias db")?;
+        let far = Member::attach(cluster, 1, "far", "app", "--alias db")?;
+        allow(cluster, "web", "alias=db", SERVED)?;
+        let allowed = [&near, &far].map(|server| web.to(&server.addresses));
+        allowed.iter().try_for_each(answers)?;
+
+        for host in [0, 1] {
+            cluster.daemon(host).kill9()?;
+            let overlay = cluster.overlay(host);
+            overlay.run("sh", &["-c", "test -d /proc/sys/net/bridge || modprobe br_netfilter"])?;
+            sysctl(overlay, "net.bridge.bridge-nf-call-iptables=1")?;
+            sysctl(overlay, "net.bridge.bridge-nf-call-ip6tables=1")?;
+        }
+
+        are_closed(&[(&guest, &near), (&guest, &far)])?;
+        allowed.iter().try_for_each(answers)
+    })
+}
+
 /// Sends datagrams from and to a container while the container gets its interface. Returns the container.
 fn the_first_packet_is_checked(cluster: &Cluster, web: &Member, servers: &[Member; 2]) -> Result<Member> {
     let (container, address) = (cluster.container(0, "guest")?, IpAddr::from([10, 9, 0, 99]));

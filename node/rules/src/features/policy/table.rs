@@ -193,7 +193,8 @@ fn write_hooks(text: &mut String) {
     write_chain(text, "no_learning", &no_learning);
 
     let police = [
-        "type filter hook forward priority 0; policy accept;",
+        // On Linux 6.1, `br_netfilter` takes a packet at priority -1, and then skips the chains at priority 0.
+        "type filter hook forward priority -200; policy accept;",
         // Each port of a network with a policy leads to `judge`. The frames of other networks pass.
         "iifname vmap @policed",
     ];
