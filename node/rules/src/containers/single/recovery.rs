@@ -37,7 +37,7 @@ impl Roles {
             let name = &row.endpoint.name;
             let mut recovered = OwnContainer { volumes: Volumes::of(row), ..self.recovered(logged, row, role) };
             let is_same = |other: &String, own: &OwnContainer| other == name || own.id == recovered.id;
-            if self.all().any(|(other, own)| is_same(other, own) && age(own) >= age(&recovered)) {
+            if self.all().any(|(other, own)| is_same(other, own) && recency(own) >= recency(&recovered)) {
                 continue;
             }
 
@@ -90,6 +90,6 @@ fn decided_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
 }
 
 /// Returns the key that orders the records of one container in time. Only a new generation ends the staleness of data.
-fn age(own: &OwnContainer) -> (u64, bool) {
+fn recency(own: &OwnContainer) -> (u64, bool) {
     (own.role.generation, own.history.is_stale)
 }
