@@ -3,8 +3,10 @@
 //!
 //! - `host`: the daemon, and a feature that records its calls
 //! - `life_cycle`: the starts and the stops of each engine
+//! - `roles`: the roles of `pontoon.single` after a loss of written data
 //! - `view`: the changes that a reader of the view gets
 
 mod host;
 mod life_cycle;
+mod roles;
 mod view;

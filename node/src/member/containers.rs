@@ -417,17 +417,19 @@ impl<'a> HostTable<'a> {
 
     /// Changes the table with the inputs of its pure functions, like [`Self::commit`].
     async fn change<R>(self, change: impl FnOnce(&mut Table, Context<'_>) -> R) -> Result<R, DaemonError> {
-        let with_roles = |table: &mut Table, roles: &mut Arc<Roles>| {
-            let old = self.current();
+        let caught_up = |table: &mut Table, roles: &mut Arc<Roles>| {
             self.with_context(|context| {
-                let result = change(table, context);
-                if let Some(current) = roles.after_reversal(context, &old, table) {
-                    *roles = Arc::new(current);
-                }
-                result
+                roles::catch_up(context, table, roles);
+                change(table, context)
             })
         };
-        self.commit(Unwritten::Discard, with_roles).await
+        self.commit(Unwritten::Discard, caught_up).await
+    }
+
+    /// Puts an earlier table and earlier roles in place of the present ones, as a disk does that loses written data.
+    #[cfg(test)]
+    pub(crate) async fn revert(self, table: Table, roles: Arc<Roles>) -> Result<(), DaemonError> {
+        self.commit(Unwritten::Discard, |own_table, own_roles| (*own_table, *own_roles) = (table, roles)).await
     }
 
     /// Applies `change` to copies of the table and of the roles. Writes changed copies to disk in one step, and then puts

@@ -99,7 +99,7 @@ impl RoleKeeper {
 /// Follows the table, asks the other hosts if necessary, and decides.
 async fn play_round(member: &Member, slot: &StoreSlot) -> Result<(), DaemonError> {
     let table = member.table();
-    table.change_roles(|roles| roles.follow(&table.current())).await?;
+    table.follow_rows().await?;
     let asked = table.roles();
 
     if asked.has_new() {

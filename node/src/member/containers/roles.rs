@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use pontoon_proto::v1;
 use pontoon_rules::containers::single::{RivalList, Roles};
-use pontoon_rules::containers::table::Table;
+use pontoon_rules::containers::table::{Context, Table};
 use pontoon_rules::diagnosis::events::of_roles;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::rt::wall_clock;
@@ -49,29 +49,47 @@ impl HostTable<'_> {
 
     /// Changes the roles, and writes them to disk and into the rows. After an error, nothing has changed.
     pub(crate) async fn change_roles(self, change: impl FnOnce(&mut Roles)) -> Result<(), DaemonError> {
-        self.commit_roles(Unwritten::Discard, change).await
+        self.commit_roles(Unwritten::Discard, |roles, _| change(roles)).await
+    }
+
+    /// Lets the roles follow the containers of the table.
+    pub(crate) async fn follow_rows(self) -> Result<(), DaemonError> {
+        self.commit_roles(Unwritten::Discard, Roles::follow).await
     }
 
     /// Follows the list of another node. That can only close containers, so it also holds if the disk fails. The error
     /// then makes the other node repeat its list.
     pub(crate) async fn hear(self, sender: NodeId, list: &RivalList) -> Result<(), DaemonError> {
-        self.commit_roles(Unwritten::Keep, |roles| roles.hear(self.member.node(), sender, list)).await
+        self.commit_roles(Unwritten::Keep, |roles, _| roles.hear(self.member.node(), sender, list)).await
     }
 
     /// A node without a table has no roles.
-    async fn commit_roles(self, unwritten: Unwritten, change: impl FnOnce(&mut Roles)) -> Result<(), DaemonError> {
+    async fn commit_roles(
+        self,
+        unwritten: Unwritten,
+        change: impl FnOnce(&mut Roles, &Table),
+    ) -> Result<(), DaemonError> {
         if !self.exists() {
             return Ok(());
         }
 
         let member = self.member;
-        let events = self.commit(unwritten, |_, roles| {
+        let events = self.commit(unwritten, |table, roles| {
+            self.with_context(|context| catch_up(context, table, roles));
+
             let before = roles.clone();
-            change(Arc::make_mut(roles));
+            change(Arc::make_mut(roles), table);
             of_roles(&member.view(), member.node(), &before, roles, wall_clock())
         });
         member.events.add(events.await?);
         Ok(())
+    }
+}
+
+/// Restores a table and its roles from the log, if their file went back in time.
+pub(super) fn catch_up(context: Context<'_>, table: &mut Table, roles: &mut Arc<Roles>) {
+    if let Some(current) = roles.after_reversal(context, table) {
+        *roles = Arc::new(current);
     }
 }
 

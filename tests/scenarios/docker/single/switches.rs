@@ -103,6 +103,33 @@ fn a_choice_outlasts_tables_that_go_back_in_time() -> Result<()> {
     })
 }
 
+/// The workaround of a known issue: only the lost data had the choice.
+#[test]
+fn a_choice_that_a_disk_has_lost_can_be_repeated_before_release() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        let [old_db, new_db] = begin_on(cluster, 0)?;
+        new_db.compose(cluster, "up -d")?;
+        warns(cluster, 1, &["ledger-db-1 on h2 waits"])?;
+        let earlier = table_files(cluster, 1)?;
+
+        cluster.drop_between(&[(0, 1), (1, 0)])?;
+        cluster.cli(1).run("choose db")?;
+        new_db.serves(&[1], LATER)?;
+
+        cluster.daemon(1).kill9()?;
+        earlier.iter().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
+        cluster.drop_between(&[])?;
+        cluster.daemon(1).up()?;
+        old_db.serves(&BOTH, LATER)?;
+
+        cluster.cli(1).run("choose db")?;
+        loses_its_link(cluster, 0)?;
+        let size = old_db.size()?;
+        new_db.serves(&BOTH, LATER)?;
+        old_db.is_untouched_since(size)
+    })
+}
+
 /// Returns the files of a host's table with their contents.
 fn table_files(cluster: &mut Cluster, host: usize) -> Result<Vec<(PathBuf, Vec<u8>)>> {
     let folder = cluster.daemon(host).data_dir().join("table");

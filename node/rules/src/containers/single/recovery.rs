@@ -1,5 +1,7 @@
 //! The roles after damage to the disk. The rows in the log have a copy of each role.
 
+use pontoon_model::id::NetworkId;
+use pontoon_model::object::Endpoint;
 use pontoon_model::report::Row;
 
 use super::history::{History, Served};
@@ -21,10 +23,14 @@ impl Roles {
         }
     }
 
-    /// Returns the roles after a change of the table; `None` unless the change has shown that the table went back in
-    /// time. The roles share its file, so they went back too.
-    pub fn after_reversal(&self, context: Context<'_>, old: &Table, new: &Table) -> Option<Self> {
-        new.has_caught_up_since(old).then(|| {
+    /// Lets a table that went back in time catch up with the log, and returns the roles for that table; `None` if nothing
+    /// went back. The roles share the table's file.
+    ///
+    /// Call this before each change. A decision on an old role can raise its generation, and so hide the later role.
+    pub fn after_reversal(&self, context: Context<'_>, table: &mut Table) -> Option<Self> {
+        let is_reverted = table.catch_up(context) || has_missed_a_generation(table, context);
+
+        is_reverted.then(|| {
             let mut roles = self.clone();
             roles.catch_up(&Table::from_replica(context, |_| false));
             roles
@@ -82,6 +88,21 @@ impl Roles {
         own.guess_history();
         own
     }
+}
+
+/// Returns whether a report that the table has not counted gives a container a later generation. By its number alone, one
+/// such report looks like a crash before the answer.
+fn has_missed_a_generation(table: &Table, Context { replica, me, .. }: Context<'_>) -> bool {
+    let logged_role = |own: &Endpoint| {
+        let logged = replica.endpoints.get(&own.id).filter(|logged| logged.container_id == own.container_id)?;
+        Role::of(replica.workload(logged)?)
+    };
+    let is_uncounted = |network: NetworkId| replica.report_count(network, me) > table.holdings[&network].stock.reports;
+
+    labelled_rows(table).any(|(row, role)| {
+        is_uncounted(row.endpoint.network)
+            && logged_role(&row.endpoint).is_some_and(|logged| logged.generation > role.generation)
+    })
 }
 
 /// Returns the rows of the containers that their host has decided on.

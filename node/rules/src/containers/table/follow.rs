@@ -32,12 +32,20 @@ impl Table {
         table
     }
 
-    /// Returns whether an earlier version of this table went back in time, and has imported the log's rows since.
-    pub(crate) fn has_caught_up_since(&self, old: &Self) -> bool {
+    /// Takes the log's rows on each network on which the table went back in time. Returns whether there was such a network.
+    pub(crate) fn catch_up(&mut self, context: Context<'_>) -> bool {
+        let Context { replica, me, .. } = context;
         let unknown = Holding::default();
-        self.holdings.iter().any(|(network, holding)| {
-            old.holdings.get(network).map_or(&unknown, Arc::as_ref).is_reverted(holding.stock.reports)
-        })
+        let is_reverted = |network: &NetworkId| {
+            self.holdings.get(network).map_or(&unknown, Arc::as_ref).is_reverted(replica.report_count(*network, me))
+        };
+
+        let named = replica.networks.values().filter(|network| !network.provisional).map(|network| network.id);
+        let reverted: Vec<NetworkId> = named.filter(is_reverted).collect();
+        for network in &reverted {
+            self.follow(context, *network);
+        }
+        !reverted.is_empty()
     }
 
     /// Updates the holding of a network. Returns the replica with the takeovers and the drafts that the log lacks.

@@ -1,5 +1,7 @@
 //! The file with the table and the roles goes back in time, and the log has the later rows.
 
+use pontoon_model::block::Block;
+
 use super::past::DB;
 use super::*;
 use crate::containers::table::Context;
@@ -21,6 +23,23 @@ impl Hosts {
         self.boot(2);
         self.settle();
     }
+}
+
+/// Returns a replica that has taken this number of reports from the first host.
+fn with_reports(mut replica: State, reports: u64) -> State {
+    let block = Block { reports, ..replica.block(NETWORK, NodeId(1)) };
+    replica.blocks.insert((NETWORK, NodeId(1)), block);
+    replica
+}
+
+/// Returns a table that knows of this number of reports.
+fn counting(mut table: Table, reports: u64) -> Table {
+    Arc::make_mut(table.holdings.get_mut(&NETWORK).unwrap()).stock.reports = reports;
+    table
+}
+
+fn context(replica: &State) -> Context<'_> {
+    Context { replica, me: NodeId(1), now: Timestamp(0), random: 0, has_absent_hosts: false }
 }
 
 #[test]
@@ -96,22 +115,45 @@ fn roles_that_are_as_new_as_the_log_stay() {
 }
 
 #[test]
-fn only_a_table_that_has_missed_reports_changes_the_roles() {
-    let mut hosts = Hosts::new(1);
-    let replica = hosts.view(1);
-    let context = Context { replica: &replica, me: NodeId(1), now: hosts.now, random: 0, has_absent_hosts: false };
-    let mut with_reports = |reports| {
-        let mut table = hosts.table(1);
-        Arc::make_mut(table.holdings.get_mut(&NETWORK).unwrap()).apply(ReportContainers::empty(
-            NETWORK,
-            NodeId(1),
-            reports,
-        ));
-        table
-    };
+fn only_a_table_that_has_missed_reports_catches_up() {
+    let mut hosts = Hosts::with_stale_volumes(&[10]);
+    let replica = with_reports(hosts.view(1), 5);
 
-    let new = with_reports(5);
-    for (old, is_reverted) in [(with_reports(4), false), (with_reports(3), true), (Table::default(), true)] {
-        assert_eq!(Roles::default().after_reversal(context, &old, &new).is_some(), is_reverted);
+    for (counted, is_reverted) in [(5, false), (4, false), (3, true)] {
+        let mut table = counting(hosts.table(1), counted);
+        assert_eq!(hosts.hosts[&1].roles.after_reversal(context(&replica), &mut table).is_some(), is_reverted);
     }
+
+    let mut lost = Table::default();
+    assert!(Roles::default().after_reversal(context(&replica), &mut lost).is_some_and(|roles| !roles.is_empty()));
+    assert_eq!(lost.holdings[&NETWORK].stock.reports, 5);
+}
+
+#[test]
+fn the_loss_of_one_report_does_not_let_a_stale_copy_serve() {
+    let mut hosts = Hosts::new(2);
+    hosts.start_with(1, DB, &[10]);
+    hosts.start_with(2, DB, &[20]);
+    let earlier_roles = hosts.hosts[&1].roles.clone();
+    let mut earlier_table = counting(hosts.table(1), 4);
+
+    hosts.choose_named(2, "shop-db");
+    hosts.remove(2, "shop-db");
+    hosts.settle();
+
+    let replica = with_reports(hosts.view(1), 5);
+    let restored = earlier_roles.after_reversal(context(&replica), &mut earlier_table);
+    hosts.change(1, |roles, _| *roles = restored.unwrap_or(earlier_roles));
+    hosts.settle();
+    assert!(hosts.serving().is_empty());
+}
+
+#[test]
+fn a_report_without_an_answer_takes_no_choice_back() {
+    let mut hosts = Hosts::with_stale_volumes(&[10]);
+    let replica = with_reports(hosts.view(1), 5);
+    hosts.choose_named(1, "shop-db");
+
+    let mut table = counting(hosts.table(1), 4);
+    assert_eq!(hosts.hosts[&1].roles.after_reversal(context(&replica), &mut table), None);
 }
