@@ -180,10 +180,13 @@ chaos: ## MINUTES=20 of power cuts, partitions and deployments, judged by what a
 	@$(BUILD) --bin chaos
 	PONTOON_BIN_DIR=$(or $(PONTOON_BIN_DIR),$(DEBUG)) $(ROOT) $(DEBUG)/chaos --minutes $(MINUTES) --hosts $(HOSTS) $(SEED:%=--seed %) $(PODMAN:%=--%)
 
+# Compose 1 runs alone, for the reason in .config/nextest.toml.
 test-compose: ## ROUNDS=30 of `down` and `up` beside another host, and of `up` on two hosts at once, with old and new Compose
 	@tests/setup.sh test
 	@tests/run.sh
-	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments:: harm::networks::create_remove harm::networks::a_job
+	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments::compose_1_
+	@$(ROOT) env PONTOON_ROUNDS=$(ROUNDS) $(SCENARIO) engine::deployments:: harm::networks::create_remove harm::networks::a_job \
+	  --skip compose_1_
 
 soak: ## MINUTES=60 of churn on a real cluster: memory, disk and kernel must stay flat, and nothing acknowledged be lost (FULL_LOAD=1: no faults, and no election; COLD=1: no warm-up, and only upper bounds)
 	@tests/setup.sh demo
