@@ -97,6 +97,10 @@ fn a_choice_outlasts_tables_that_go_back_in_time() -> Result<()> {
         earlier.iter().flatten().try_for_each(|(path, bytes)| fs::write(path, bytes))?;
         BOTH.into_iter().try_for_each(|host| cluster.daemon(host).up())?;
 
+        // Until a table changes, the view has the log's rows, whatever the roles are.
+        new_db.compose(cluster, "restart db")?;
+        old_db.compose(cluster, "restart db")?;
+
         warns(cluster, 0, &["ledger-db-1 on h2 waits"])?;
         old_db.serves(&BOTH, LATER)?;
         new_db.is_untouched_since(size)
