@@ -1,30 +1,30 @@
 //! Checks for `pontoon doctor`: examines the host, the engine and the other nodes in parallel. `pontoon_rules::diagnosis::doctor`
 //! interprets the results.
 
-use std::collections::{BTreeMap, BTreeSet};
+mod contact;
+
+use std::collections::BTreeSet;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::IpAddr;
 use std::process::ExitStatus;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
 
-use futures::future::{OptionFuture, join_all};
+use futures::future::OptionFuture;
 use pontoon_proto::v1;
 use pontoon_proto::v1::diagnosis_service_server::DiagnosisService;
-use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::dataplane::fast_path::data_paths;
 use pontoon_rules::dataplane::wireguard::TunnelTest;
 use pontoon_rules::diagnosis::doctor::{
-    self, Check, ClusterView, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, Greeting,
-    HostSurvey, PathSizes, PluginSurvey, peer_port, vxlan_port,
+    self, Check, ClusterView, DiscoverySurvey, EngineSettings, EngineSurvey, FeatureTest, Finding, HostSurvey,
+    PathSizes, PluginSurvey, peer_port, vxlan_port,
 };
 use pontoon_rules::features::discovery::local::LocalContainers;
 use pontoon_store::model::id::NodeId;
-use pontoon_store::model::object::{Family, Node};
-use pontoon_store::model::time::millis;
+use pontoon_store::model::object::Family;
 use pontoon_store::rt::wall_clock;
 use tonic::{Request, Response, Status};
 
+use self::contact::Greetings;
 use super::ping::ping;
 use super::status::Answers;
 use super::{connections, status};
@@ -32,12 +32,12 @@ use crate::config::DockerConfig;
 use crate::daemon::Daemon;
 use crate::features::diagnosis;
 use crate::features::diagnosis::patience::patiently;
-use crate::features::diagnosis::{advice, blocking, locate};
+use crate::features::diagnosis::{advice, blocking};
 use crate::features::encryption::{switching, tunnels};
 use crate::features::services::firewall;
 use crate::kernel::queues::QueueWatch;
 use crate::member::cluster_view::with_cluster_view;
-use crate::member::peers::{clock, hosts, probe};
+use crate::member::peers::probe;
 use crate::member::{Member, cluster_view};
 use crate::requests::LOG_HINT;
 use crate::{cni, docker, host, kernel, podman};
@@ -58,11 +58,6 @@ impl DiagnosisService for Diagnosis {
     }
 }
 
-/// Timeout for an answer of another node.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(2);
-/// Number of further greetings and probes for a daemon that runs, and has missed a deadline.
-const REPEATS: usize = 2;
-
 /// Name of the background task that synchronizes the engine with the cluster.
 const ENGINE_TASK: &str = "docker";
 
@@ -77,7 +72,7 @@ struct CheckResults {
     docker: Option<DockerResults>,
     runtimes: RuntimeResults,
     settings: EngineSettings,
-    greetings: BTreeMap<NodeId, Result<Greeting, String>>,
+    greetings: Greetings,
     paths: PathResults,
     /// Nodes that have answered VXLAN probes.
     probes: Result<BTreeSet<NodeId>, String>,
@@ -135,14 +130,6 @@ pub(crate) async fn examine(daemon: &Daemon) -> Vec<Finding> {
     let survey = OptionFuture::from(member.as_deref().map(|member| Box::pin(connections::survey(daemon, member))));
     let (results, port_findings, survey) = tokio::join!(run_checks(daemon, member.as_deref()), ports, survey);
     let Some(member) = member else { return without_cluster(daemon, &results) };
-
-    // A node that answers at the peer port but not over VXLAN has a broken path. A trace locates the loss.
-    if let Ok(answered) = &results.probes {
-        let greeted =
-            results.greetings.iter().filter(|(_, greeting)| greeting.is_ok()).map(|(node, _)| *node).collect();
-        let silent = &probe::targets(&member) - answered;
-        locate::broken_paths(daemon, &member, &(&silent & &greeted)).await;
-    }
 
     let (mut found, task_findings) = with_cluster_view(&member, |view| {
         (interpret(daemon, Some(view), &results), of_tasks(daemon, Some(view), &results))
@@ -242,10 +229,9 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         let (answers, ()) = tokio::join!(ask, status::test_nodes(daemon, member));
         answers
     };
-    let probes = async {
-        let Some(member) = member else { return Ok(BTreeSet::new()) };
-        let round = probe::round(member, &daemon.config.names()).await;
-        round.map(|round| round.answered).map_err(|error| error.to_string())
+    let contact = async {
+        let Some(member) = member else { return (Greetings::new(), Ok(BTreeSet::new())) };
+        contact::nodes(daemon, member).await
     };
     let tunnels = async {
         let Some(member) = member else { return Ok(TunnelTest::default()) };
@@ -258,22 +244,17 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
     });
     let policy_test = member.and_then(policy_trial);
 
-    let (host, features, nft_crash, (docker, settings, runtimes), greetings, probes, wireguard, tunnels, answers) = tokio::join!(
+    let (host, features, nft_crash, (docker, settings, runtimes), (greetings, probes), wireguard, tunnels, answers) = tokio::join!(
         blocking(move || kernel::look(&names, vtep, port).map_err(|error| error.to_string())),
         blocking(move || Ok(test_features(has_services, policy_test))),
         blocking(|| Ok(kernel::nft_crash())),
         futures::future::join3(docker, settings, check_runtimes(member)),
-        greetings(member),
-        probes,
+        contact,
         switching::has_wireguard(),
         tunnels,
         answers,
     );
 
-    let probes = match (member, probes) {
-        (Some(member), Ok(answered)) => Ok(probe_again(daemon, member, &greetings, answered).await),
-        (_, probes) => probes,
-    };
     let losing_tcp = match (member, &probes) {
         (Some(member), Ok(answered)) => probe::losing_tcp(member, &daemon.config.names(), answered).await,
         _ => BTreeSet::new(),
@@ -297,23 +278,6 @@ async fn run_checks(daemon: &Daemon, member: Option<&Member>) -> CheckResults {
         tunnels,
         answers,
     }
-}
-
-/// Adds the nodes that answer a further VXLAN probe. The daemon of a node answers, and may have been busy.
-async fn probe_again(
-    daemon: &Daemon,
-    member: &Member,
-    greetings: &BTreeMap<NodeId, Result<Greeting, String>>,
-    mut answered: BTreeSet<NodeId>,
-) -> BTreeSet<NodeId> {
-    let mut running = probe::targets(member);
-    running.retain(|node| greetings.get(node).is_some_and(Result::is_ok));
-
-    for _ in 0..REPEATS {
-        let late = probe::times(member, &daemon.config.names(), &(&running - &answered)).await;
-        answered.extend(late.unwrap_or_default().into_keys());
-    }
-    answered
 }
 
 /// Returns whether the reason of a failed check is a missed deadline.
@@ -374,48 +338,6 @@ fn policy_trial(member: &Member) -> Option<FeatureTest> {
 fn port(daemon: &Daemon, member: Option<&Member>) -> u16 {
     let port = member.and_then(|member| Some(member.replica().cluster.as_ref()?.vxlan_port));
     port.unwrap_or(daemon.config.vxlan_port)
-}
-
-/// Asks all nodes for their identity, including this node. Omits other nodes behind NAT.
-async fn greetings(member: Option<&Member>) -> BTreeMap<NodeId, Result<Greeting, String>> {
-    let Some(member) = member else { return BTreeMap::new() };
-    let is_reachable = |node: &&Node| !node.behind_nat || node.id == member.node();
-    let nodes: Vec<(NodeId, SocketAddr)> =
-        member.replica().nodes.values().filter(is_reachable).map(|node| (node.id, node.advertise)).collect();
-
-    let start = Instant::now();
-    let greet = async |node, address| {
-        let greeting = clock::greet(member, address, GREETING_TIMEOUT).await;
-        (node, greeting.map_err(|error| error.to_string()))
-    };
-    let requests = nodes.iter().map(|&(node, address)| greet(node, address));
-    let mut greetings: BTreeMap<_, _> = join_all(requests).await.into_iter().collect();
-
-    // The cure for a silent node depends on its outage.
-    let is_expected =
-        |id: NodeId, greeting: &Greeting| greeting.cluster == Some(member.cluster()) && greeting.node == id;
-    let mut silent = Vec::new();
-    for (id, greeting) in &greetings {
-        if !greeting.as_ref().is_ok_and(|greeting| is_expected(*id, greeting)) {
-            silent.push(*id);
-        }
-    }
-    hosts::test_new(member, silent).await;
-
-    // A host that accepts the connection may only be slow. The existing connection needs no handshake.
-    let outages = member.paths().outages();
-    let is_late = |id: &NodeId| greetings[id].is_err() && outages.get(id).is_none_or(|own| *own == Outage::DaemonHung);
-    let mut late = Vec::from_iter(nodes.iter().copied().filter(|(id, _)| is_late(id)));
-
-    for _ in 0..REPEATS {
-        let answers =
-            join_all(Vec::from_iter(late.iter().map(|(_, address)| clock::greet_member(member, *address)))).await;
-        let took_ms = millis(start.elapsed());
-        let answered = late.iter().zip(answers).filter_map(|((id, _), answer)| Some((*id, answer?)));
-        greetings.extend(answered.map(|(id, greeting)| (id, Ok(Greeting { took_ms, ..greeting }))));
-        late.retain(|(id, _)| greetings[id].is_err());
-    }
-    greetings
 }
 
 /// Tests which packet sizes reach the other nodes from this node's data address.
