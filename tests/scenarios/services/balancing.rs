@@ -228,3 +228,21 @@ fn backends_of_a_dead_host_leave_with_and_without_a_majority() -> Result<()> {
         lone.leads_to(&["w3"])
     })
 }
+
+/// The test of a host connects, and sends a FIN. The rule stands for a death between these two packets.
+#[test]
+fn the_backend_of_a_host_that_dies_during_its_test_leaves() -> Result<()> {
+    run(|cluster| {
+        let (_, backends) = three_backends(cluster)?;
+        let lone = backends[0].to(&create(cluster, "lone --network app --select name=w3")?);
+
+        let lose_fin = ["-I", "INPUT", "-p", "tcp", "--dport", "7300", "--tcp-flags", "FIN", "FIN", "-j", "DROP"];
+        cluster.hosts()[2].netns.run("iptables", &lose_fin)?;
+        cluster.daemon(2).pause()?;
+        has_state(cluster, 0, "w3", "standby")?;
+        lone.leads_to(&["w3"])?;
+
+        cluster.cut(2)?;
+        lone.is_refused()
+    })
+}

@@ -39,8 +39,8 @@ const ECHO_DELAY: Duration = Duration::from_millis(500);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// Idle time before the first keepalive probe, and the interval of the probes, in seconds.
 const KEEPALIVE_SECONDS: u32 = 1;
-/// Number of unanswered keepalive probes after which a connection ends.
-const KEEPALIVE_PROBES: u32 = 2;
+/// Time without an answer of the other host after which a connection ends, in milliseconds. Covers two keepalive probes.
+const SILENCE_TIMEOUT_MS: u32 = 3000;
 
 /// MACs that the advertise addresses in this host's LAN had when their nodes last answered.
 #[derive(Debug, Default)]
@@ -221,7 +221,9 @@ async fn connect(address: SocketAddr) -> Result<TcpStream, Option<Outage>> {
 fn keep_alive(stream: &TcpStream) -> io::Result<()> {
     setsockopt(stream, sockopt::TcpKeepIdle, &KEEPALIVE_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &KEEPALIVE_SECONDS)?;
-    setsockopt(stream, sockopt::TcpKeepCount, &KEEPALIVE_PROBES)?;
+
+    // The kernel sends no probes while the FIN is unanswered, and would repeat the FIN for 15 minutes.
+    setsockopt(stream, sockopt::TcpUserTimeout, &SILENCE_TIMEOUT_MS)?;
     Ok(setsockopt(stream, sockopt::KeepAlive, &true)?)
 }
 
