@@ -2,6 +2,7 @@
 //!
 //! Answers stay bytes. A typed answer would fail on any expression or attribute that the library does not know.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use netlink_packet_core::{
@@ -130,13 +131,13 @@ impl Netfilter {
 
     /// Deletes the tables of all families whose names have this prefix.
     pub(super) fn delete_tables(&mut self, prefix: &str) -> io::Result<()> {
-        let mut tables = self.exchange(&request(Get::Table, NetfilterProtoFamily::Unspec, NLM_F_DUMP, &[]))?;
-        tables.retain(|table| table.text(NFTA_TABLE_NAME).starts_with(prefix));
+        let listed = self.exchange(&request(Get::Table, NetfilterProtoFamily::Unspec, NLM_F_DUMP, &[]))?;
+        let tables = tables_with_prefix(&listed, prefix);
         if tables.is_empty() {
             return Ok(());
         }
 
-        self.commit_in(tables.iter().map(|table| (table.family(), deletion(table.text(NFTA_TABLE_NAME)))))
+        self.commit_in(tables.into_iter().map(|(family, name)| (family.into(), deletion(name))))
     }
 
     /// Sends requests, and returns their answers or the last refusal. Never waits: the kernel answers within `send`,
@@ -230,4 +231,29 @@ fn decode(mut datagram: &[u8], mut take: impl FnMut(Answer)) -> io::Result<()> {
         }
     }
     Ok(())
+}
+
+/// Returns the family and the name of each listed table with this prefix. During the deletion of another table, the kernel
+/// can list a table twice, and a second deletion would fail the whole transaction.
+fn tables_with_prefix(listed: &[Answer], prefix: &str) -> BTreeSet<(u8, String)> {
+    let tables = listed.iter().map(|table| (table.family().into(), table.text(NFTA_TABLE_NAME)));
+    tables.filter(|(_, name)| name.starts_with(prefix)).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the kernel's answer for a table whose name has three bytes.
+    fn table(family: u8, name: &str) -> Answer {
+        let header = [family, 0, 0, 0];
+        Answer([&header[..], &8u16.to_ne_bytes(), &NFTA_TABLE_NAME.to_ne_bytes(), name.as_bytes(), &[0]].concat())
+    }
+
+    #[test]
+    fn a_table_that_the_kernel_lists_twice_is_deleted_once() {
+        let listed = [table(1, "own"), table(1, "t.1"), table(5, "t.1"), table(5, "t.1")];
+
+        assert_eq!(tables_with_prefix(&listed, "t."), [(1, "t.1".to_owned()), (5, "t.1".to_owned())].into());
+    }
 }
