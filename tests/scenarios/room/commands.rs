@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::thread;
@@ -16,8 +15,6 @@ use crate::services::{items, mentions, shows};
 
 /// Size of a block of the lab's disks, in bytes.
 const BLOCK: u64 = 4096;
-/// Unit of a file's `blocks`, in bytes.
-const SECTOR: u64 = 512;
 
 /// Runs a scenario on two hosts that have no cluster yet. One of the hosts has a disk of its own.
 fn with_disk(host: usize, scenario: impl FnOnce(&mut Cluster, &Disk) -> Result<()>) -> Result<()> {
@@ -53,34 +50,26 @@ fn keeps_files<T>(folder: &Path, work: impl FnOnce() -> Result<T>) -> Result<T> 
 
 /// Restarts the second daemon on a full disk, with a table that has lost the space that it has in advance. The table then
 /// fails as on a file system that copies on write.
-fn restart_without_space_for_the_table(cluster: &mut Cluster, disk: &Disk) -> Result<()> {
-    let files = ["table/even", "table/odd"].map(|name| disk.0.join(name));
+///
+/// Returns a second full disk, which has only the table. On the first disk, the table could take space that the store frees.
+fn restart_without_space_for_the_table(cluster: &mut Cluster, disk: &Disk) -> Result<Disk> {
+    cluster.daemon(1).term()?;
+    let folder = disk.0.join("table");
+    let files = ["even", "odd"].map(|name| folder.join(name));
+    let contents = [fs::read(&files[0])?, fs::read(&files[1])?];
 
-    // A start can free some space. If the table then has a change to write, it takes its space again.
-    wait_for("a start that leaves the table without space", SOON, || {
-        cluster.daemon(1).term()?;
-        for file in &files {
-            // The first blocks keep their space, so that a write fails only after the rows.
-            let mut punch = Command::new("fallocate");
-            punch.args(["--punch-hole", "--offset", &(4 * BLOCK).to_string(), "--length", "1G"]).arg(file);
-            ensure!(punch.status()?.success(), "cannot free the space of {}", file.display());
-        }
+    let table_disk = Disk::at(folder, MB)?;
+    for (path, bytes) in files.iter().zip(contents) {
+        // Only the first blocks get space, so that a write fails only after the rows.
+        fs::write(path, &bytes[..4 * BLOCK as usize])?;
+        fs::File::options().write(true).open(path)?.set_len(bytes.len() as u64)?;
+    }
 
-        // The start would free the space of the ballast.
-        let ballast = disk.0.join("store/ballast");
-        if ballast.exists() {
-            fs::remove_file(ballast)?;
-        }
-        disk.leave(0)?;
-        cluster.daemon(1).up()?;
-        disk.leave(0)?;
-
-        for file in &files {
-            let found = fs::metadata(file)?;
-            ensure!(found.blocks() * SECTOR < found.len(), "{} has its space again", file.display());
-        }
-        Ok(())
-    })
+    table_disk.leave(0)?;
+    disk.leave(0)?;
+    cluster.daemon(1).up()?;
+    disk.leave(0)?;
+    Ok(table_disk)
 }
 
 #[test]
@@ -241,13 +230,14 @@ fn an_observer_whose_table_fails_keeps_the_interface_of_a_detach() -> Result<()>
         let (here, _) = cluster.attached(1, "here", "n")?;
         let (_, there) = cluster.attached(0, "there", "n")?;
 
-        restart_without_space_for_the_table(cluster, disk)?;
+        let table_disk = restart_without_space_for_the_table(cluster, disk)?;
         warns(cluster, 1, "loses recent changes")?;
         let way = cluster.pinger(&here, &there)?;
         cluster.cli(1).refuses("detach --name here", "DATA_DIR", &["table of containers"])?;
         way.lost_nothing(20)?;
 
         disk.empty()?;
+        table_disk.empty()?;
         cluster.cli(1).run("detach --name here").map(drop)
     })
 }
@@ -262,12 +252,13 @@ fn a_failed_takeover_has_no_effect_after_a_restart() -> Result<()> {
         cluster.attached(1, "here", "n")?;
         cluster.drop_between(&[(0, 1), (1, 0)])?;
 
-        restart_without_space_for_the_table(cluster, disk)?;
+        let table_disk = restart_without_space_for_the_table(cluster, disk)?;
         let takeover = format!("node takeover h1 --ip {FIXED}");
         cluster.cli(1).refuses(&takeover, "DATA_DIR", &["table of containers"])?;
 
         cluster.daemon(1).kill9()?;
         disk.empty()?;
+        table_disk.empty()?;
         cluster.daemon(1).up()?;
         let taken = cluster.cli(1).run("node takeover h1")?;
         ensure!(!mentions(&taken["addresses"], &[FIXED]), "{taken}");
@@ -275,6 +266,7 @@ fn a_failed_takeover_has_no_effect_after_a_restart() -> Result<()> {
         // The table has its space in advance again, after its next write.
         cluster.cli(1).run("node takeover h1 --ip 10.9.0.101")?;
         disk.leave(0)?;
+        table_disk.leave(0)?;
         let taken = cluster.cli(1).run(&takeover)?;
         ensure!(mentions(&taken["addresses"], &[FIXED]), "{taken}");
         Ok(())
