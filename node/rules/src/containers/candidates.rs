@@ -266,6 +266,16 @@ mod tests {
     fn the_notice_of_a_backend_has_the_words_of_its_reason() {
         for reason in [DRAINED, WAITING, BROKEN_PATH] {
             assert_eq!(notice_of(reason).to_string(), reason);
+            assert!(reason.ends_with(&format!("; {}", notice_of(reason).cure)), "{reason}");
         }
+    }
+
+    #[test]
+    fn a_reason_without_an_advice_is_only_evidence() {
+        let state = crate::fixtures::small_state();
+        let facts = ContainerFacts::default();
+        let ended = Backend::of(&state, &state.endpoints[&EndpointId(12)], &facts, true).unwrap();
+
+        assert_eq!(ended.notice(), Notice::without_cure("the container does not run"));
     }
 }

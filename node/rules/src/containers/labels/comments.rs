@@ -83,3 +83,21 @@ fn comments_in(rest: &str) -> Vec<Vec<&str>> {
 fn bare(word: &str) -> &str {
     word.trim_matches(['#', '/', ',', ';'])
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn among_several_lines_only_a_folded_paragraph_swallows_entries() {
+        for (line, expected) in [
+            ("# servers web:80 api:81", Some("api:81")),
+            ("# like web:80", None),
+            ("db:5432 # like web:80 api:81", None),
+            ("db:5432 # front web:80 # back api:81", Some("web:80")),
+        ] {
+            let found = swallowed(&format!("cache:6379\n{line}"), |word| word.contains(':'));
+            assert_eq!(found.as_deref(), expected, "{line}");
+        }
+    }
+}

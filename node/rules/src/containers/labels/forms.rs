@@ -39,3 +39,14 @@ fn is_in_brackets(entry: &str) -> bool {
     let is_like_ipv6 = first.matches(':').count() > 1 && first.chars().all(|c| c.is_ascii_hexdigit() || c == ':');
     !is_like_ipv6 && first.parse::<IpAddr>().is_err() && !rest.contains("]:")
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_mistyped_ipv6_address_in_brackets_is_no_list() {
+        assert!(!is_in_brackets("[fd00:::1]"));
+        assert!(is_in_brackets("[db:80]"));
+    }
+}

@@ -82,3 +82,16 @@ fn storable_switch(value: &str) -> String {
     let cut = (value.chars().count() > MAX_SWITCH_CHARS).then_some('…');
     shown.take(MAX_SWITCH_CHARS).chain(cut).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_switch_shows_that_it_was_cut() {
+        let longest = "x".repeat(MAX_SWITCH_CHARS);
+
+        assert_eq!(storable_switch(&format!("{longest}\n")), longest);
+        assert_eq!(storable_switch(&format!("{longest}x")), format!("{longest}…"));
+    }
+}

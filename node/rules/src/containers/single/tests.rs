@@ -1,7 +1,10 @@
 //! Hosts with a table and roles each. A host's view has the rows of another host as of their latest contact.
 
 mod past;
+mod records;
 mod reversals;
+mod succession;
+mod texts;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,7 +18,7 @@ use pontoon_model::workload::Workload;
 use proptest::prelude::*;
 
 use super::rival::ROLE_LABEL;
-use super::{Rival, RivalList, Roles, Round, add_role, waiting_for, waits, warnings};
+use super::{Rival, RivalList, Roles, Round, add_role, losers, waiting_for, waits, warnings};
 use crate::cluster::hosts::{Outage, Outages};
 use crate::containers::details::{ContainerDetails, Details};
 use crate::containers::facts::RunningContainer;
@@ -682,6 +685,49 @@ fn a_user_means_a_container_by_its_name_or_its_service() {
     for (wanted, names) in [("a", &["a"][..]), ("db", &["a", "b"]), ("shop/db", &["a", "b"]), ("shop", &[])] {
         assert_eq!(hosts.hosts[&1].roles.called(wanted), names, "{wanted}");
     }
+}
+
+#[test]
+fn a_user_means_a_removed_container_only_if_no_other_fits() {
+    let mut hosts = Hosts::new(1);
+    hosts.create(1, "a");
+    hosts.create(1, "b");
+    hosts.settle();
+
+    // The roles have yet to follow the removal and the new name.
+    hosts.own_rows(1).retain(|row| row.endpoint.name == "b");
+    hosts.own_rows(1)[0].endpoint.name = "renamed".to_owned();
+    let table = hosts.table(1);
+
+    assert_eq!(hosts.hosts[&1].roles.called_in("db", &table), ["b"]);
+    assert_eq!(hosts.hosts[&1].roles.called_in("a", &table), ["a"]);
+}
+
+#[test]
+fn a_takeover_lets_no_other_database_of_the_dead_host_wait() {
+    let mut hosts = Hosts::new(2);
+    hosts.start(1);
+    hosts.start_cache(1);
+    hosts.host(1).outage = Some(Outage::HostDown);
+    hosts.start(2);
+    hosts.create(2, "copy");
+
+    let view = hosts.view(2);
+    assert_eq!(Vec::from_iter(losers(&view).map(|own| (own.node, own.name.as_str()))), [(NodeId(1), "db")]);
+}
+
+#[test]
+fn a_deployment_does_not_wait_for_a_holder_that_has_missed_the_takeover() {
+    let mut hosts = Hosts::new(3);
+    hosts.start(1);
+    hosts.host(1).outage = Some(Outage::HostDown);
+    hosts.start(2);
+    hosts.remove(2, "db");
+
+    // The third host still lists the first copy as the holder.
+    hosts.host(1).outage = Some(Outage::DaemonDown);
+    hosts.start(2);
+    assert_eq!(hosts.serving(), [2]);
 }
 
 #[test]

@@ -8,6 +8,7 @@ use crate::containers::ineffective::{ContainerSettings, engine_warnings, idle_la
 use crate::containers::labels::addresses;
 use crate::containers::labels::meaning::check_labels;
 use crate::containers::seen::{Inspected, Observation, SeenAttachment, SeenContainer, SeenNetwork};
+use crate::containers::takeover::conflict_cure;
 
 /// Asserts that there is one warning for each text, and that the warning contains the text.
 #[track_caller]
@@ -63,6 +64,24 @@ fn a_label_in_place_of_an_option_is_named_unless_the_network_has_the_value() {
         state.networks.get_mut(&NETWORK).unwrap().labels = labels(given);
         assert_warns(idle_labels(&state), expected);
     }
+}
+
+#[test]
+fn a_malformed_switch_of_a_network_is_named_and_an_empty_one_is_not() {
+    for (given, expected) in [("pontoon.one-interface=maybe", Some("=true or false")), ("pontoon.one-interface=", None)]
+    {
+        let mut state = state_with_web();
+        state.networks.get_mut(&NETWORK).unwrap().labels = labels(given);
+        assert_warns(idle_labels(&state), expected.as_slice());
+    }
+}
+
+#[test]
+fn the_cure_of_a_conflict_can_keep_either_container() {
+    let state = state_with_web();
+    let cure = conflict_cure(&state, NodeId(2), "old", &state.endpoints[&WEB]);
+
+    assert!(cure.contains("`docker rm -f old` on node2") && cure.contains("`docker rm -f Web` on node1"), "{cure}");
 }
 
 #[test]

@@ -3,13 +3,11 @@
 use std::time::Duration;
 
 use super::*;
-use crate::containers::single::{
-    add_networks, add_volumes, losers, mark_empty, overlaps, shared_name_of, shared_names,
-};
+use crate::containers::single::{add_networks, add_volumes, mark_empty, overlaps, shared_name_of, shared_names};
 
 impl Hosts {
     /// Returns two hosts, of which the second has taken over, and the first is back.
-    fn with_stale_copy() -> Self {
+    pub(super) fn with_stale_copy() -> Self {
         let mut hosts = Self::after_takeover(1, 2);
         hosts.boot(1);
         hosts.settle();
@@ -17,7 +15,7 @@ impl Hosts {
     }
 
     /// Starts the service `db` of a project on these networks, of which `net1` is Pontoon's.
-    fn deploy(&mut self, id: u64, project: &str, name: &str, networks: &[&str]) {
+    pub(super) fn deploy(&mut self, id: u64, project: &str, name: &str, networks: &[&str]) {
         let mut labels = of_service(&[("pontoon.single", "true"), (compose::PROJECT, project)]);
         add_networks(&mut labels, networks.iter().map(|name| (*name).to_owned()));
 
@@ -302,6 +300,17 @@ fn a_waiting_copy_of_format_4_is_stale_if_the_role_has_changed_hands() {
 }
 
 #[test]
+fn a_boot_does_not_make_a_copy_stale_that_has_never_served() {
+    let mut hosts = Hosts::with_standby(2);
+    hosts.choose_named(2, "db");
+    hosts.boot(1);
+
+    hosts.remove(2, "db");
+    hosts.settle();
+    assert_eq!(hosts.serving(), [1]);
+}
+
+#[test]
 fn projects_are_rivals_if_only_their_names_differ_and_get_a_warning_otherwise() {
     for (name, networks, are_rivals) in [
         ("main-db-1", &["net1"][..], true),
@@ -421,6 +430,21 @@ fn the_trace_also_remains_if_a_row_from_before_the_rivals_begin_arrives_first() 
     hosts.host(1).rows.insert(2, early);
     hosts.round(1);
     assert_eq!(traces_of_two_messages(&mut hosts), [1, 0]);
+}
+
+#[test]
+fn a_message_repeats_no_trace_that_the_row_of_the_serving_rival_has_left() {
+    let mut hosts = Hosts::new(2);
+    hosts.start(1);
+    hosts.host(1).side = 1;
+    hosts.now += Duration::from_secs(5);
+    hosts.start(2);
+
+    hosts.now += Duration::from_secs(4);
+    let serving = hosts.own_rows(2).clone();
+    hosts.host(1).rows.insert(2, serving);
+    hosts.round(1);
+    assert_eq!(traces_of_two_messages(&mut hosts), [0, 0]);
 }
 
 /// Lets the second host tell the first one twice, and counts the new traces each time.

@@ -115,6 +115,19 @@ fn roles_that_are_as_new_as_the_log_stay() {
 }
 
 #[test]
+fn the_log_brings_back_no_former_name_of_a_container() {
+    let mut hosts = Hosts::new(1);
+    hosts.start(1);
+    let logged = hosts.table(1);
+    hosts.own_rows(1)[0].endpoint.name = "renamed".to_owned();
+    hosts.settle();
+
+    let mut roles = hosts.hosts[&1].roles.clone();
+    roles.catch_up(&logged);
+    assert_eq!(roles, hosts.hosts[&1].roles);
+}
+
+#[test]
 fn only_a_table_that_has_missed_reports_catches_up() {
     let mut hosts = Hosts::with_stale_volumes(&[10]);
     let replica = with_reports(hosts.view(1), 5);
@@ -142,6 +155,9 @@ fn the_loss_of_one_report_does_not_let_a_stale_copy_serve() {
     hosts.settle();
 
     let replica = with_reports(hosts.view(1), 5);
+    let mut counted = counting(earlier_table.clone(), 5);
+    assert_eq!(earlier_roles.after_reversal(context(&replica), &mut counted), None);
+
     let restored = earlier_roles.after_reversal(context(&replica), &mut earlier_table);
     hosts.change(1, |roles, _| *roles = restored.unwrap_or(earlier_roles));
     hosts.settle();

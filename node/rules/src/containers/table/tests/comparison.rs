@@ -110,3 +110,20 @@ fn the_report_of_a_new_container_visits_no_other_row() {
     assert_eq!(visited(Some(&[])), [new.id]);
     assert_eq!(visited(None).len(), 31);
 }
+
+#[test]
+fn a_comparison_visits_only_a_removed_row_and_a_row_that_the_log_has_changed() {
+    let mut site = Site::new(1, "10.0.0.0/24");
+    let [removed, changed, _] = ["a", "b", "c"].map(|name| site.run(0, name));
+    site.report(0);
+    let node = site.nodes[0];
+    let earlier = Comparison::default().next(&site.tables[0], &site.world.state, node, None);
+
+    site.remove(0, &removed);
+    let mut replica = site.world.state.clone();
+    replica.endpoints.values_mut().for_each(|endpoint| endpoint.aliases.push("differs".to_owned()));
+
+    let comparison = earlier.next(&site.tables[0], &replica, node, Some(&[ObjectKey::Endpoint(changed.id)]));
+    assert_eq!(comparison.index(), replica.applied_index);
+    assert_eq!(comparison.differing(site.holding(), &replica, site.network.id, node), [removed.id, changed.id].into());
+}

@@ -63,6 +63,13 @@ impl Site {
 }
 
 #[test]
+fn a_draft_has_the_time_of_its_creation() {
+    let site = Site::with_draft();
+
+    assert_eq!(site.tables[1].draft_times(), [(site.network.id, site.world.now)]);
+}
+
+#[test]
 fn the_log_takes_a_draft_with_the_addresses_that_its_host_uses() {
     let mut site = Site::with_draft();
     let web = site.serve(1);

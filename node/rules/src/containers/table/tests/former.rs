@@ -1,7 +1,10 @@
 //! Former addresses, and the addresses of removed networks.
 
+use pontoon_model::container::Health;
+
 use super::*;
-use crate::containers::former::{Successors, successor};
+use crate::containers::facts::ContainerFacts;
+use crate::containers::former::{Successors, absent_hosts, leading_to, outside_subnets, successor};
 
 impl Site {
     /// Stops a container, and starts it while the engine does not tell its name.
@@ -250,6 +253,8 @@ fn a_container_that_its_peers_may_know_by_its_address_is_no_successor() {
     let old = ["replica", "fixed"].map(|name| site.run_reported(1, name, &[]));
     site.run_reported(0, "replica", &[("pontoon.replicas", "true")]);
     let fixed = site.run_reported(0, "fixed", &[]);
+    site.set_containers(vec![listed("fixed")]);
+    site.report(0);
     assert_eq!(old.each_ref().map(|old| site.successor_of(old, &[1])), [None, Some(fixed.id)]);
 
     site.set_containers(vec![EngineContainer { fixed: true, ..listed("fixed") }]);
@@ -266,4 +271,45 @@ fn an_address_leads_to_a_serving_rival_under_any_name_and_never_to_a_waiting_one
 
     assert_eq!(site.successor_of(&waiting, &[]), Some(serving.id));
     assert_eq!(site.successor_of(&serving, &[1]), None);
+}
+
+#[test]
+fn a_healthy_namesake_comes_before_an_older_one() {
+    let mut site = Site::new(3, "10.0.0.0/24");
+    let [dead, older, newer] = [0, 1, 2].map(|host| {
+        site.wait(1);
+        site.run_reported(host, "api", &[])
+    });
+    assert_eq!(site.successor_of(&dead, &[0]), Some(older.id));
+
+    site.world.state.endpoints.get_mut(&older.id).unwrap().service.health = Some(Health::Unhealthy);
+    assert_eq!(site.successor_of(&dead, &[0]), Some(newer.id));
+}
+
+#[test]
+fn a_former_address_leads_nowhere_while_another_container_has_it() {
+    let mut site = pair();
+    let api = site.run_reported(0, "api", &[]);
+    let attach = site.attach_at("10.0.0.100");
+    site.world.ok(attach);
+
+    let api = Endpoint { former_addresses: ["10.0.0.100", "10.0.0.200"].map(ip).into(), ..api };
+    assert_eq!(Vec::from_iter(leading_to(&site.world.state, &api)), [ip("10.0.0.200")]);
+}
+
+#[test]
+fn only_the_former_addresses_of_another_subnet_are_outside() {
+    let mut site = pair();
+    let api = site.run_reported(0, "api", &[]);
+    site.world.state.endpoints.get_mut(&api.id).unwrap().former_addresses = ["10.0.0.200", "10.9.0.2"].map(ip).into();
+
+    assert_eq!(outside_subnets(&site.world.state, &site.network), [ip("10.9.0.2")].into());
+}
+
+#[test]
+fn a_host_is_absent_while_it_is_dead_and_until_it_has_confirmed_its_containers() {
+    let mut facts = ContainerFacts { dead: Arc::new([1, 2].map(NodeId).into()), ..ContainerFacts::default() };
+    facts.doubts.unconfirmed = [2, 3].map(NodeId).into();
+
+    assert_eq!(absent_hosts(&facts), [1, 2, 3].map(NodeId).into());
 }
