@@ -18,9 +18,9 @@ use crate::member::Member;
 
 /// Maximum time for one of the three rounds.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(5);
-/// Maximum time that the traces of tunnels add to a command.
+/// Maximum time of the traces in one call of [`broken_paths`].
 const TUNNELS_TIMEOUT: Duration = Duration::from_secs(4);
-/// Maximum number of tunnels that one command traces.
+/// Maximum number of tunnels that one call of [`broken_paths`] traces.
 const MAX_TUNNELS: usize = 3;
 
 /// Gives the traces of this daemon different tags, and most likely others than those of another daemon.
