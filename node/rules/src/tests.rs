@@ -17,6 +17,7 @@ mod mtu;
 mod names;
 mod nft_scripts;
 mod objects;
+mod outer_ports;
 mod pasted;
 mod ping;
 mod policy;

@@ -232,4 +232,15 @@ mod tests {
         assert_eq!(ask("172.18.0.2", "80/tcp"), []);
         assert_eq!(ask("172.18.0.3", "7000/tcp"), []);
     }
+
+    #[test]
+    fn the_option_is_advised_only_for_a_network_on_which_it_changes_something() {
+        let server = &small_state().endpoints[&EndpointId(11)];
+
+        for (internal, has_option, is_advised) in [(false, false, true), (false, true, false), (true, false, false)] {
+            let labels = [(one_interface::LABEL.to_owned(), has_option.to_string())].into();
+            let network = Network { labels, ..crate::fixtures::network(1, false, internal) };
+            assert_eq!(cure(Some(&network), server).starts_with("run "), is_advised, "{internal} {has_option}");
+        }
+    }
 }

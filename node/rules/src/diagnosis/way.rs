@@ -355,6 +355,7 @@ mod tests {
             ("", &["10.1.0.0/24 blackhole 0", default], "", "ip route del blackhole 10.1.0.0/24"),
             ("", &[default, "default blackhole 7"], "", to_main),
             ("", &[], "", "restore the default route"),
+            ("lan", &[], "", "ip route add 10.1.0.0/16 dev lan"),
         ] {
             assert_eq!(advice(obstacle(&way(link, routes), taken)), expected, "{routes:?}");
         }
@@ -380,6 +381,70 @@ mod tests {
 
         for (incoming, mode, expected) in [("lan", 1, loosen), ("lan", 2, ""), ("lan", 0, ""), ("wan", 1, "")] {
             assert_eq!(advice(reverse_path(&back, incoming, mode)), expected);
+        }
+    }
+
+    #[test]
+    fn the_loose_filter_refuses_only_a_source_without_a_route() {
+        let evidence = |mode| reverse_path(&way("", &[]), "lan", mode).map(|found| found.evidence);
+
+        assert_eq!(evidence(0), None);
+        assert_eq!(
+            evidence(2).unwrap(),
+            "rp_filter refuses packets from 10.1.0.2 on lan, because no route leads to 10.1.0.2"
+        );
+    }
+
+    #[test]
+    fn packets_take_only_the_best_route_of_the_main_table() {
+        assert_eq!(route_through(&way("", &["10.1.0.0/24 vpn 0", "default wan 0"]), "wan"), None);
+    }
+
+    #[test]
+    fn a_route_with_a_silent_hop_is_removed_only_if_another_one_remains() {
+        let repair = "start the machine at that address, or repair the link to it";
+        let [default, subnet] = ["default veth 0", "10.1.0.0/24 veth 0"];
+
+        // Each route has its gateway. The first route is the taken one.
+        for (routes, expected) in [
+            (&[(default, ""), ("default wan 0", "192.0.2.1")][..], "ip route del default dev veth"),
+            (&[(default, ""), ("default wan 0", "")], repair),
+            (&[(default, "192.0.2.9")], repair),
+            (&[(subnet, ""), ("default wan 0", "192.0.2.1")], repair),
+            (
+                &[(subnet, "192.0.2.9"), ("default wan 0", "192.0.2.1")],
+                "ip route del 10.1.0.0/24 dev veth via 192.0.2.9",
+            ),
+        ] {
+            let mut way = way("", &[]);
+            way.routes
+                .extend(routes.iter().map(|(words, hop)| CoveringRoute { gateway: (*hop).into(), ..route(words) }));
+            way.routes[0].is_hop_silent = true;
+            assert_eq!(advice(obstacle(&way, "veth")), expected, "{routes:?}");
+        }
+    }
+
+    #[test]
+    fn the_evidence_of_a_dead_hop_names_the_link_or_the_address() {
+        let mut way = way("", &["default wan 0"]);
+        way.routes[0].is_hop_silent = true;
+        assert_eq!(obstacle(&way, "wan").unwrap().evidence, "no machine answers for 10.1.0.2 on wan");
+
+        way.routes[0].lacks_carrier = true;
+        assert_eq!(obstacle(&way, "wan").unwrap().evidence, "wan has no carrier");
+    }
+
+    #[test]
+    fn the_answers_to_the_internet_need_the_default_route_on_which_its_packets_arrive() {
+        for (routes, taken, expected) in [
+            (&["default wan 0"][..], "wan", ""),
+            (&["default vpn 0"], "vpn", ""),
+            (&["default vpn 0", "default wan 0"], "vpn", "their packets arrive on wan, but its answers take vpn"),
+            (&["default wan 0"], "", "its routing refuses them"),
+            (&["default blackhole 0"], "", "it has no default route"),
+        ] {
+            let found = no_way_out(&Way { taken: taken.into(), ..way("", routes) }, "wan");
+            assert_eq!(found.map(|found| found.evidence).unwrap_or_default(), expected, "{routes:?}");
         }
     }
 }

@@ -230,4 +230,22 @@ mod tests {
 
         assert_eq!(details.containers()["id"].endpoints[0].network, "a");
     }
+
+    #[test]
+    fn only_the_named_containers_that_differ_get_new_details() {
+        let observed = |names: [&str; 3]| {
+            let mut observed = Observation::default();
+            let container =
+                |(id, name): (&str, &str)| SeenContainer { id: id.into(), name: name.into(), ..Default::default() };
+            observed.seen.containers.extend(["a", "b", "c"].into_iter().zip(names).map(container));
+            observed
+        };
+        let mut details = Details::default();
+        details.apply(detail_changes(&details, &Observation::default(), &observed(["web", "db", "job"])));
+
+        let changes =
+            detail_changes_of(&details, &observed(["web", "new", "unasked"]), &["a".into(), "b".into()].into());
+        let names = changes.iter().map(|(id, new)| (id.as_str(), new.as_ref().unwrap().name.as_str()));
+        assert_eq!(Vec::from_iter(names), [("b", "new")]);
+    }
 }

@@ -61,6 +61,8 @@ fn hidden_name(state: &State, own: &Endpoint, labels: &Labels, name: &str) -> Op
 mod tests {
     use std::sync::Arc;
 
+    use pontoon_model::object::EndpointState;
+
     use super::*;
     use crate::containers::runtime::ContainerRecord;
     use crate::fixtures::{ME, endpoint, network, state};
@@ -90,6 +92,27 @@ mod tests {
             let notices = hosts_notices(&view, ME, &records);
             let ends = notices.iter().filter_map(|notice| notice.cure.split(' ').next_back());
             assert_eq!(Vec::from_iter(ends), Vec::from_iter(cure), "{name} {hostname}");
+        }
+    }
+
+    #[test]
+    fn neither_a_stopped_copy_nor_an_alias_of_only_this_copy_gets_a_warning() {
+        let app = network(1, false, false);
+        let own = Endpoint {
+            aliases: vec!["sql".into()],
+            container_id: Some("default-2".into()),
+            runtime: Some(Runtime::Cni),
+            ..endpoint(2, &app, 1, 2, None)
+        };
+        let stopped = Endpoint { name: "sql".into(), state: EndpointState::Stopped, ..own.clone() };
+
+        let labels =
+            [(HOSTNAME_LABEL, "sql"), ("pontoon.single", "true")].map(|(key, value)| (key.into(), value.into()));
+        let record = ContainerRecord { labels: labels.into(), ..Default::default() };
+        let records = [("default-2".to_owned(), Arc::new(record))].into();
+
+        for own in [own, stopped] {
+            assert_eq!(hosts_notices(&state(vec![app.clone()], vec![own]), ME, &records), []);
         }
     }
 }

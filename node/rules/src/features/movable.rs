@@ -188,6 +188,7 @@ mod tests {
         let warnings = declarations(&state).warnings;
         let [only] = &warnings[..] else { panic!("{warnings:?}") };
         assert!(only.text.starts_with("container c12") && only.text.contains("vip selects name=c13"), "{only:?}");
+        assert_eq!(Vec::from_iter(notices(&state).iter().map(Notice::to_string)), [only.text.as_str()]);
     }
 
     #[test]

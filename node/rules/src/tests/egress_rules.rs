@@ -233,6 +233,7 @@ fn a_target_that_cannot_be_meant_is_named_in_a_label_and_in_a_command() {
         ("10.9.0.5", "connect the client"),
         ("0.0.0.0/1", ""),
         ("10.0.0.0/8", ""),
+        ("pay.example", ""),
     ] {
         let (mut world, network) = World::with_network();
         world.network(with_subnets("back", &["10.9.0.0/24"]));
@@ -242,6 +243,10 @@ fn a_target_that_cannot_be_meant_is_named_in_a_label_and_in_a_command() {
         let found = idle::notices(&world.state, |_| true);
         assert_eq!(found.len(), if cure.is_empty() { 0 } else { 2 }, "{target}: {found:?}");
         assert!(found.iter().all(|notice| notice.evidence.contains(target) && notice.cure.contains(cure)), "{found:?}");
+        assert!(idle::notices(&world.state, |_| false).is_empty());
+
+        allow(&mut world, &network, "other", "internet");
+        assert_eq!(idle::notices(&world.state, |_| true), found);
 
         allow(&mut world, &network, "any", "internet");
         assert_eq!(idle::notices(&world.state, |_| true).is_empty(), cure.is_empty() || target.contains("/0"));

@@ -2,7 +2,9 @@
 
 use pontoon_model::port::Protocol;
 
+use crate::dataplane::backstop::{RESTORE_CHECKSUM, without_parking};
 use crate::dataplane::guard;
+use crate::dataplane::naming::KernelNames;
 use crate::dataplane::nft::{Family, Set, Table, Type, Value};
 use crate::dataplane::object::{Firewall, Place};
 
@@ -66,4 +68,26 @@ fn the_guard_for_an_old_nft_declares_targets_as_plain_addresses() {
 
     assert_eq!(declared(&table, "own_targets"), "set own_targets { type ifname . ipv6_addr; }");
     assert_eq!(declared(&table, "targets"), "set targets { type mark . ipv6_addr; }");
+}
+
+#[test]
+fn a_host_that_parks_no_packets_writes_to_no_header() {
+    let rules = format!("    chain restore_checksum {{ {RESTORE_CHECKSUM} }}");
+    let table = Table::new(Place::Host, Family::Ip6, "test", Vec::new(), rules);
+
+    assert_eq!(without_parking(&table).rules, "    chain restore_checksum {  }");
+}
+
+#[test]
+fn only_a_firewall_with_a_gateway_bridge_releases_packets_to_it() {
+    let releases = |firewall: Firewall| firewall.table().rules.contains(r#"oifname "gw" goto to_gateway"#);
+    let without_egress = Firewall { gateway: "gw".into(), ..Firewall::default() };
+
+    assert!(releases(Firewall { egress: ["172.18.0.0/16".parse().unwrap()].into(), ..without_egress.clone() }));
+    assert!(!releases(without_egress));
+}
+
+#[test]
+fn the_table_for_containers_with_one_interface_is_named_after_the_main_table() {
+    assert_eq!(KernelNames::default().one_interface_table(), "pontoon.one");
 }

@@ -7,6 +7,7 @@ use super::*;
 use crate::containers::labels::keys::ALLOW_ROUTERS;
 use crate::dataplane::naming::bridge_named;
 use crate::dataplane::nft;
+use crate::dataplane::object::VxlanSettings;
 use crate::dataplane::object::{Guard, Place, ReturnPath, Scope};
 use crate::dataplane::probe;
 use crate::guard::{Set, guard};
@@ -210,5 +211,31 @@ fn the_guard_of_an_earlier_release_names_its_damage() {
 fn the_rule_of_a_return_path_precedes_foreign_rules_but_leaves_the_first_priorities_free() {
     for (foreign, expected) in [([0, 32_766], 50), ([50, 100], 49), ([5, 20], 4), ([4, 20], 19)] {
         assert_eq!(ReturnPath::priority(foreign.into_iter()), expected, "{foreign:?}");
+    }
+}
+
+#[test]
+fn a_vxlan_device_that_learns_or_floods_gets_no_unknown_unicast() {
+    for (proxy, learning, expected) in [(true, false, true), (true, true, false), (false, false, false)] {
+        let settings = VxlanSettings { local: None, port: 4789, learning, proxy, misses: false };
+        assert_eq!(settings.gets_unknown_unicast(), expected, "{settings:?}");
+    }
+}
+
+#[test]
+fn a_container_gets_a_route_to_each_former_address_outside_its_network() {
+    for (mtu, expected) in [(1280, &["10.9.0.2/32", "fd09::2/128"][..]), (1279, &["10.9.0.2/32"])] {
+        let mut state = small_state();
+        state.networks.get_mut(&NetworkId(1)).unwrap().mtu = mtu;
+        endpoint_mut(&mut state, 13).former_addresses = ["10.9.0.2", "fd09::2"].map(|own| own.parse().unwrap()).into();
+
+        let desired = want(&state);
+        let routes = desired.objects.values().filter_map(|object| match object {
+            Object::SubnetRoute(route) if route.subnet.prefix_len() == route.subnet.max_prefix_len() => Some(route),
+            _ => None,
+        });
+        let routes = Vec::from_iter(routes.filter(|route| route.endpoint == Some(EndpointId(12))));
+        assert_eq!(Vec::from_iter(routes.iter().map(|route| route.subnet.to_string())), expected);
+        assert_eq!(routes[0].source, Some(state.endpoints[&EndpointId(12)].addresses[0]));
     }
 }

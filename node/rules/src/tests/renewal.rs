@@ -8,6 +8,7 @@ use pontoon_model::workload::Workload;
 
 use super::scopes::crowd;
 use super::*;
+use crate::dataplane::fast_path::MAX_SHORTCUTS;
 use crate::dataplane::observed::Support;
 use crate::dataplane::relay::PathChoices;
 use crate::reconcile::inputs::{Difference, EarlierInputs, OwnFacts};
@@ -130,7 +131,7 @@ proptest! {
 fn the_inputs_of_a_new_container_need_no_allocation_for_each_other_container() {
     let [few, many] = [30, 230].map(|containers| {
         let inputs = derived(None, &crowd(containers), &facts());
-        let changes = &[ObjectKey::Endpoint(EndpointId(containers + 1))];
+        let changes = &[ObjectKey::Endpoint(EndpointId(containers + 1)), ObjectKey::Block(NetworkId(1), ME)];
         let state = crowd(containers + 1);
 
         let derive = || drop(derived(Some(EarlierInputs { inputs: &inputs, changes }), &state, &facts()));
@@ -139,4 +140,23 @@ fn the_inputs_of_a_new_container_need_no_allocation_for_each_other_container() {
 
     // The copy of a map takes one allocation for about six entries. A derivation takes a dozen for each endpoint.
     assert!(many - few < 200 / 3, "{few} allocations beside 30 containers, and {many} beside 230");
+}
+
+#[test]
+fn a_new_container_of_this_node_takes_a_shortcut_from_a_full_map() {
+    let net = network(1, false, true);
+    let facts = HostFacts { fast_path: Support::Loaded, ..facts() };
+    let remote = (1..MAX_SHORTCUTS as u32)
+        .map(|number| fixtures::endpoint(number.into(), net.id, NodeId(2), Mac::of_ipv4(number.into()), Vec::new()));
+    let [old, new] = [100_000, 100_002].map(|id| endpoint(id, &net, 1, id, None));
+
+    let mut state = state(vec![net.clone()], remote.chain([old]).collect());
+    let inputs = derived(None, &state, &facts);
+    assert_eq!(inputs.notices(), []);
+
+    let changes = &[ObjectKey::Endpoint(new.id)];
+    state.endpoints.insert(new.id, new);
+    state.reindex();
+    let notices = derived(Some(EarlierInputs { inputs: &inputs, changes }), &state, &facts).notices();
+    assert!(notices[0].evidence.contains("frames to 1 more take the bridge"), "{notices:?}");
 }

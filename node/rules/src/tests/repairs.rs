@@ -1,6 +1,7 @@
 //! Tests of repairs that remove an object.
 
 use super::*;
+use crate::reconcile::drift::shows_lapse;
 
 #[test]
 fn an_object_is_created_again_if_the_kernel_cannot_change_the_attribute() {
@@ -60,4 +61,33 @@ fn a_peer_with_a_preshared_key_is_created_again() {
     }
 
     contain(&texts(&plan(&desired, &observed)), &["remove peer AgIC", "create peer AgIC"]);
+}
+
+#[test]
+fn a_vxlan_device_changes_its_learning_in_place() {
+    let desired = want(&small_state());
+    let mut observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
+    for object in observed.objects.values_mut() {
+        if let Object::Vxlan(device) = object {
+            device.tunnel.learning ^= true;
+        }
+    }
+
+    let steps = plan(&desired, &observed);
+    assert!(!steps.is_empty() && steps.iter().all(|step| matches!(step, Step::Change { .. })), "{:#?}", texts(&steps));
+}
+
+#[test]
+fn only_a_lost_guard_of_a_running_host_is_a_lapse() {
+    let desired = want(&small_state());
+    let lapses = |established: &BTreeMap<Key, Object>, is_lost: fn(&Key) -> bool| {
+        let mut observed = Observed { objects: desired.objects.clone(), ..Observed::default() };
+        observed.objects.retain(|key, _| !is_lost(key));
+        shows_lapse(established, &observed, &plan(&desired, &observed))
+    };
+
+    assert!(!lapses(&BTreeMap::new(), |_| true), "after a boot");
+    assert!(lapses(&BTreeMap::new(), |key| *key == Key::Firewall), "a flush before the daemon's start");
+    assert!(!lapses(&desired.objects, |key| matches!(key, Key::Address(..))));
+    assert!(lapses(&desired.objects, |key| matches!(key, Key::Firewall | Key::Vxlan(..))));
 }

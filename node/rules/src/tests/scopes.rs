@@ -161,6 +161,7 @@ fn a_pass_over_the_host_keeps_the_notes_of_containers() {
     let inputs = inputs(&state(vec![net.clone()], vec![endpoint(2, &net, 1, 2, None)]), false);
     let notes = pass(&mut settled(&inputs), &inputs, &inputs, [Mark::Host]).desired.notes;
     assert!(notes.concat().contains("IPv6 needs an MTU of 1280"), "{notes:?}");
+    assert_eq!(Vec::from_iter(inputs.notices().iter().map(ToString::to_string)), notes);
 }
 
 #[test]

@@ -19,10 +19,11 @@ use super::*;
 use crate::containers::candidates::Candidates;
 use crate::containers::facts::ContainerFacts;
 use crate::containers::labels::keys::{PUBLISH_LABEL, SERVICE_LABEL};
+use crate::dataplane::backstop::{IS_PARKED, PASS_TO_LINK, UNPARK};
 use crate::dataplane::nft::{self, Value};
 use crate::dataplane::object::{Place, Scope};
 use crate::features::services::{
-    Flow, behind_port, check_name, check_routes, is_port_of_runtime, udp_backends, wanted_ports, warnings,
+    Flow, PortBackend, behind_port, check_name, check_routes, is_port_of_runtime, udp_backends, wanted_ports, warnings,
 };
 use crate::reconcile::inputs::Plan;
 use crate::reconcile::scope::Mark;
@@ -422,4 +423,28 @@ fn a_service_must_not_hide_the_name_of_a_container_outside_the_service() {
 
     add_service(&mut state, 1, &[2]).name = "c4".into();
     assert_only(&problems(&state), "hides the name of container c4");
+}
+
+#[test]
+fn the_tables_of_a_link_judge_parked_packets_and_release_those_to_the_link() {
+    let mut state = small_state();
+    add_service(&mut state, 2, &[12]);
+    add_link(&mut state, 1, None);
+
+    let desired = want(&state);
+    for family in [nft::Family::Ip, nft::Family::Ip6] {
+        let rules = &table_at(&desired, &Key::Table(Place::Host, family)).rules;
+        assert!(rules.contains(&format!("{IS_PARKED} {UNPARK} goto from_link")), "{rules}");
+        assert!(rules.contains(&format!("ct status dnat {PASS_TO_LINK} accept")), "{rules}");
+    }
+}
+
+#[test]
+fn a_node_checks_the_listeners_of_its_own_ready_backends() {
+    let mut state = small_state();
+    endpoint_mut(&mut state, 13).state = EndpointState::Active;
+    add_service(&mut state, 2, &[11, 12, 13]).published[0].port = "2/tcp".parse().unwrap();
+
+    let backends = PortBackend::all(&state, ME, &ContainerFacts::default());
+    assert_eq!(Vec::from_iter(backends.into_iter().map(|backend| backend.sandbox)), [sandbox(12)]);
 }

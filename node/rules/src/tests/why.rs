@@ -1,9 +1,13 @@
 //! Explanations of connections. Each test breaks one fact of a working connection, and checks the step that is blamed.
 
 mod calls;
+mod confirmations;
 mod ends;
 mod engines;
+mod lookups;
+mod obstacles;
 mod ports;
+mod silence;
 mod traces;
 
 use pontoon_model::container::Health;
@@ -12,6 +16,7 @@ use pontoon_model::object::{Endpoint, EndpointState, Network, Node};
 use pontoon_model::owner::Runtime;
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::state::State;
+use pontoon_model::workload::Workload;
 use pontoon_proto::v1::{
     EndFacts, EndQuestion, Level, MovableHolder, PathTest, ProbeResult, Resolution, StepKind, WhyResponse,
 };
@@ -613,6 +618,14 @@ fn the_step_of_the_probes_claims_only_what_was_tried() {
         (ProbeResult { user: 33, sent_as_root: true, ..answered() }, "of root works, but none of user 33 was tried"),
         (ProbeResult { sent: 20, ..ProbeResult::default() }, "Warning Probe: the first probe to db on node2"),
         (ProbeResult { sent: 20, lost: 20, ..ProbeResult::default() }, "fails: no answer"),
+        (
+            ProbeResult { sent: 20, refused: 3, ..answered() },
+            "Warning Probe: 3 of 20 probes to db on node2 are refused",
+        ),
+        (
+            ProbeResult { error: "connection reset".into(), ..ProbeResult::default() },
+            "it opens, and gets a reset at once",
+        ),
     ] {
         let mut connection = Connection::working();
         connection.client().probes = vec![result];
@@ -657,4 +670,51 @@ fn a_search_domain_is_blamed_only_at_dockers_resolver() {
         connection.client().resolution = Some(found);
         connection.fails_at(StepKind::Name, evidence);
     }
+}
+
+#[test]
+fn a_missing_rule_is_blamed_on_the_servers_label_if_it_has_one() {
+    let mut connection = Connection::working();
+    connection.set_policy("enforce");
+    connection.says("from web to db | add a rule");
+
+    let workload = Workload::of(connection.db(), [("pontoon.allow".into(), "cache:5432".into())].into(), false);
+    connection.state.workloads.insert((NET, DB), workload);
+    connection.says("from web to db; the label pontoon.allow of db is \"cache:5432\" | correct the label");
+}
+
+/// Returns the answer about two different containers with the name `db`. Each has a fault, or none.
+fn with_shared_name(faults: [Fault; 2]) -> WhyResponse {
+    let walks = faults.into_iter().enumerate().map(|(number, fault)| {
+        let mut connection = Connection::unanswered();
+        connection.add(10, "queue").aliases.push("db".into());
+        connection.server().source = ["10.0.1.6", "10.0.1.12"][number].into();
+        fault(&mut connection);
+
+        let (pairs, _) = connection.find_pairs().unwrap();
+        walk(&connection.question(), &pairs[number][0], &[connection.client.clone(), connection.server.clone()])
+    });
+    verdict(&Connection::working().question(), walks.collect())
+}
+
+#[test]
+fn a_name_of_different_containers_is_blamed_if_only_some_of_them_fail() {
+    let shared = "several containers share the name db, and a client gets any of them: db on node2, queue on node3";
+    let works: Fault = |c| c.client().probes[0].round_trip_us = Some(250);
+    let is_closed: Fault = |c| c.server().path.as_mut().unwrap().hears = false;
+
+    assert_eq!(with_shared_name([works, works]).warnings, [shared]);
+    assert_eq!(with_shared_name([is_closed, is_closed]).warnings, [shared]);
+
+    let answer = with_shared_name([works, is_closed]);
+    assert_says(&answer, &format!("{shared} | if that container is not meant, take the alias db from it"));
+    assert_says(&answer, "node3# open");
+}
+
+#[test]
+fn no_other_port_is_advised_if_another_container_of_the_name_has_the_called_one() {
+    let answer = with_shared_name([|_| {}, |c| c.server().listeners = vec!["0.0.0.0:80".into()]]);
+
+    assert_says(&answer, "in queue on node3, although another container of the name listens there");
+    assert_eq!(answer.steps.last().unwrap().commands, []);
 }

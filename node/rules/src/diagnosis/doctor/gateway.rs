@@ -53,7 +53,10 @@ fn finding(Obstacle { evidence, cure, command }: Obstacle) -> Finding {
 
 #[cfg(test)]
 mod tests {
+    use pontoon_model::object::EndpointState;
+
     use super::*;
+    use crate::fixtures::{self, ME};
 
     #[test]
     fn only_a_rule_that_may_cover_the_bridge_translates_its_subnet() {
@@ -69,5 +72,33 @@ mod tests {
         ] {
             assert_eq!(untranslated_gateway(&way, rules).is_some(), is_missing, "{rules}");
         }
+    }
+
+    #[test]
+    fn only_a_running_container_of_docker_with_a_way_out_needs_the_bridge() {
+        for (internal, engine_id, run, is_needed) in [
+            (false, Some("e2"), EndpointState::Active, true),
+            (true, Some("e2"), EndpointState::Active, false),
+            (false, None, EndpointState::Active, false),
+            (false, Some("e2"), EndpointState::Stopped, false),
+        ] {
+            let network = fixtures::network(1, false, internal);
+            let own = Endpoint {
+                engine_id: engine_id.map(Into::into),
+                state: run,
+                ..fixtures::endpoint(2, &network, 1, 2, None)
+            };
+
+            let state = fixtures::state(vec![network], vec![own]);
+            assert_eq!(needs_docker_gateway(&state, ME), is_needed, "{internal} {engine_id:?} {run:?}");
+        }
+    }
+
+    #[test]
+    fn a_missing_bridge_and_a_host_that_forwards_nothing_are_named() {
+        let way = Way { forwards_nothing: true, ..Way::default() };
+
+        assert!(broken_gateway(&way).unwrap().evidence.contains("docker_gwbridge is missing"));
+        assert!(unforwarded_gateway(&way).unwrap().evidence.contains("net.ipv4.ip_forward is 0"));
     }
 }

@@ -179,4 +179,13 @@ mod tests {
             assert_eq!(warnings_at(&exits, 0), after, "{status}");
         }
     }
+
+    #[test]
+    fn the_warning_has_the_present_name_of_a_container() {
+        let (mut exits, _) = three_ends("restarting", true, 0);
+        exits.rename("id", "renamed".into());
+
+        let warnings = format!("{:?}", exits.warnings(&State::default(), &ContainerFacts::default(), Timestamp(0)));
+        assert!(warnings.contains("container renamed"), "{warnings}");
+    }
 }

@@ -351,7 +351,35 @@ mod tests {
             log.add(message(1, "trace", marker));
             log.add(TraceMessage { handle, ..message(1, table, "DOCKER") });
             log.add(next);
+            assert_eq!(log.called_port(), expected.map(|_| 80));
             assert_eq!(log.translator.map(|rule| rule.full_chain()).as_deref(), expected, "{marker} {table} {port}");
         }
+    }
+
+    #[test]
+    fn the_notable_rules_come_from_the_first_tables_that_plain_probes_have_visited() {
+        let listing = "chain a {\nnotrack # handle 1\n}\nchain b {\nnotrack # handle 1\n}";
+        let notable = |marker| {
+            let mut log = TraceLog::new("trace");
+            log.add(message(1, "trace", marker));
+            for table in 0..=MAX_TABLES {
+                log.add(message(1, &format!("t{table}"), "a"));
+                log.add(message(1, &format!("t{table}"), "b"));
+            }
+            log.notable_rules(|_, _| listing.to_owned())
+        };
+
+        assert_eq!(notable(REQUEST).len(), 2 * MAX_TABLES);
+        assert_eq!(notable(REQUEST)[1].chain, "ip t0 b");
+        assert_eq!(notable("input_entered_request_wrapped"), []);
+    }
+
+    #[test]
+    fn the_end_of_a_chain_is_no_rule() {
+        let mut log = TraceLog::new("trace");
+        log.add(message(1, "trace", REQUEST));
+        log.add(TraceMessage { handle: Some(0), ..message(1, "filter", "a") });
+
+        assert_eq!(Vec::from_iter(log.visits.values().map(|visit| visit.last)), [None]);
     }
 }

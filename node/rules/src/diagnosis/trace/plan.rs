@@ -214,3 +214,16 @@ impl TracePlan {
 fn back(there: &[Stage]) -> Vec<Stage> {
     there.iter().rev().map(|stage| Stage { is_reply: true, ..stage.clone() }).collect()
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_direction_of_a_tunnel_has_the_port_of_its_receiver() {
+        let mut plan = TracePlan::of_connection(&Waypoint::host(NodeId(1), "a"), ProbeQuestion::default(), Vec::new());
+        plan.request.tunnel = vec!["192.0.2.1:1001".to_owned(), "192.0.2.2:1002".to_owned()];
+
+        assert_eq!([false, true].map(|is_reply| plan.tunnel_port(is_reply)), [Some(1002), Some(1001)]);
+    }
+}

@@ -246,6 +246,7 @@ mod tests {
             ("ip saddr 198.51.100.7 udp dport 80 drop", None),
             ("ip saddr 198.51.100.7 ip daddr 192.0.2.9 drop", None),
             ("iifname != \"eth*\" ip saddr 198.51.100.7 drop", None),
+            ("iifname \"eth1\" ip saddr 198.51.100.7 drop", None),
             ("ip saddr 198.51.100.7 accept comment \"no drop\"", None),
             ("tcp dport 1-1024 meta length > 500 drop", Some(FiltersData)),
             ("tcp flags psh / psh drop", Some(FiltersData)),
@@ -272,10 +273,18 @@ mod tests {
     fn an_earlier_accept_hides_a_rule() {
         assert_eq!(notable(&["tcp dport 80 accept", "ip saddr 198.51.100.7 drop"], Some(1)), []);
         assert_eq!(notable(&["ct state established accept", "meta length > 500 drop"], None), []);
+        assert_eq!(notable(&["tcp dport 22 accept", "meta length > 500 drop"], None).len(), 1);
     }
 
     #[test]
     fn a_ban_shows_the_elements_of_its_set() {
         assert_eq!(notable(&["ip saddr @full drop"], None)[0].rule, "ip saddr @full drop, with 198.51.100.7");
+    }
+
+    #[test]
+    fn an_accept_skips_nat_only_in_the_chain_of_source_nat() {
+        for (chain, effect) in [("ip nat POSTROUTING", Some(SkipsNat)), ("ip nat PREROUTING", None)] {
+            assert_eq!(RuleText::new("accept").effect_of_match(chain, false), effect, "{chain}");
+        }
     }
 }

@@ -237,3 +237,11 @@ fn the_doctor_omits_the_paths_to_a_dead_host_and_names_the_lost_voter() {
     Case::new(2, 1).without(&[1], Outage::HostDown).reach().advise(&mut found);
     assert_eq!(found, [quorum("bring back node1; if node1 is lost for good, run pontoon recover on node2")]);
 }
+
+#[test]
+fn a_hung_daemon_that_the_leader_hears_is_only_slow() {
+    for (outage, expected) in [(Outage::DaemonHung, "node3 is slow"), (Outage::PortBlocked, "node3 does not answer")] {
+        let warning = Case { outages: [(NodeId(3), outage)].into(), ..Case::new(3, 3) }.warning(3).unwrap();
+        assert!(warning.contains(expected), "{warning}");
+    }
+}

@@ -122,4 +122,14 @@ mod tests {
     fn only_loopback_and_podmans_public_servers_may_be_fallbacks() {
         assert_eq!(["::1", "8.8.4.4", "192.0.2.1"].map(ip).map(may_be_fallback), [true, true, false]);
     }
+
+    #[test]
+    fn a_bridge_with_servers_of_its_own_does_more_than_forward() {
+        for (text, expected) in
+            [("10.89.0.1\naa 10.89.0.2", true), ("10.89.0.1,fd00::1 192.0.2.1", false), ("10.90.0.1", false)]
+        {
+            let bridge = BridgeFile { name: "back".to_owned(), text: text.to_owned() };
+            assert_eq!(bridge.only_forwards_at(ip("10.89.0.1")), expected, "{text}");
+        }
+    }
 }

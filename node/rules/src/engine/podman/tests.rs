@@ -15,8 +15,10 @@ use pontoon_proto::v1::ForwardedPorts;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
-use super::answers::{PodmanContainer, PodmanEntry, PodmanEvent};
-use super::containers::{PodmanInspection, label_warnings, surplus, without_answer, without_container};
+use super::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanPod};
+use super::containers::{
+    PodmanInspection, label_warnings, possible_pod_labels, surplus, without_answer, without_container,
+};
 use super::files::{FilePlan, NetworkFiles, composed_networks, plan_files, uncompared_warning};
 use super::networks::{PodmanNetwork, option_warnings};
 use super::schedule::InspectionSchedule;
@@ -464,4 +466,46 @@ fn a_container_of_podman_compose_causes_a_warning_about_the_network_of_its_own_p
 
     composed.labels.insert("io.podman.compose.project".to_owned(), "shop".to_owned());
     assert!(uncompared_warning(&composed).ends_with("run podman-compose down; podman-compose up -d"));
+}
+
+#[test]
+fn an_event_has_the_name_of_its_container() {
+    let event: PodmanEvent = parse(json!({ "Actor": { "ID": "c1", "Attributes": { "name": "web" } } }));
+
+    assert_eq!(event.name(), "web");
+}
+
+#[test]
+fn only_the_infra_container_gets_the_labels_of_its_pod() {
+    let pods: Vec<PodmanPod> = parse(json!([
+        { "Id": "p1", "Labels": { "own": "1" }, "Containers": [{ "Id": "c1" }, { "Id": "c2" }] },
+        { "Id": "p2", "Labels": { "other": "1" } },
+    ]));
+    assert_eq!(Vec::from_iter(pods[0].members()), ["c1", "c2"]);
+
+    for (is_infra, expected) in [(true, &["own"][..]), (false, &[])] {
+        let mut entry: PodmanEntry = parse(json!({ "Pod": "p1", "IsInfra": is_infra }));
+        entry.add_pod_labels(&pods);
+
+        assert_eq!(entry.holds_pod(), is_infra);
+        assert_eq!(Vec::from_iter(entry.labels.into_keys()), expected);
+    }
+}
+
+#[test]
+fn a_label_of_a_member_may_be_the_pods_unless_it_has_another_source() {
+    let member = json!({ "PODMAN_SYSTEMD_UNIT": "a", "of_image": "1", "changed": "2", "of_infra": "1", "new": "1" });
+    let image = parse(json!({ "of_image": "1", "changed": "1" }));
+
+    let possible = possible_pod_labels(parse(member), &image, &parse(json!({ "of_infra": "1" })));
+    assert_eq!(Vec::from_iter(possible.into_keys()), ["changed", "new"]);
+}
+
+#[test]
+fn an_annotation_for_pontoon_gets_a_warning_unless_a_label_has_its_key() {
+    let pod = inspected(json!({ "Config": { "Annotations": { "pontoon.service": "web", "io.podman": "1" } } }));
+
+    let notice = pod.annotation_notice("pod shop", &Labels::new()).unwrap();
+    assert_eq!(notice.evidence, r#"pod shop has the annotations ["pontoon.service"], which Pontoon does not read"#);
+    assert_eq!(pod.annotation_notice("pod shop", &parse(json!({ "pontoon.service": "web" }))), None);
 }

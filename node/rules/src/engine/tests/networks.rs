@@ -134,6 +134,34 @@ fn an_unused_copy_with_a_false_pool_is_replaced_only_with_a_majority() {
 }
 
 #[test]
+fn a_copy_that_compose_has_created_is_not_replaced_before_its_first_container() {
+    for is_of_compose in [false, true] {
+        let mut host = Host::new();
+        if is_of_compose {
+            host.use_compose();
+        }
+        host.record(created(COPY, 1, false));
+        host.world.reported(host.world.me, &host.app, COPY, &[]);
+        host.record(NetworkEvent::Listed(vec![listed(COPY, "app", 1)]));
+
+        assert_eq!(host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due.orphans.is_empty(), is_of_compose);
+    }
+}
+
+#[test]
+fn the_absence_of_a_removed_network_can_be_ended() {
+    let mut host = Host::with_false_pool();
+    host.use_compose();
+    host.record(NetworkEvent::Removing(COPY.to_owned()));
+    host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, Removal::Named));
+    host.record(NetworkEvent::RemovalAnswered(COPY.to_owned()));
+    host.world.ok(gone(host.app.id, host.world.me));
+
+    host.rows.end_absence(COPY);
+    assert_eq!(host.absence(), None);
+}
+
+#[test]
 fn a_handle_gives_addresses_once_its_network_is_a_copy() {
     let mut host = Host::new();
     assert_eq!(host.meaning(9), PoolMeaning::Unknown);

@@ -348,6 +348,17 @@ fn a_restarted_container_waits_for_the_listing_of_its_new_run() {
 }
 
 #[test]
+fn an_outdated_listing_keeps_the_status_of_a_sidecar_that_does_not_run() {
+    let mut host = Host::new();
+    let app = host.remote("app", &[PROXY]);
+    let sidecar = ListedContainer { status: "restarting".into(), ..host.listed("sidecar") };
+    host.state.listings.get_mut(&(PROXY, app)).unwrap().containers.push(sidecar);
+
+    host.state.endpoints.get_mut(&app).unwrap().engine_id = Some("again".into());
+    assert_eq!(host.get("/containers/sidecar/json").unwrap()["State"]["Status"], "restarting");
+}
+
+#[test]
 fn each_change_has_an_event_at_which_a_proxy_reloads() {
     let mut host = Host::new();
     let app = EndpointId(12);

@@ -122,6 +122,15 @@ mod tests {
     }
 
     #[test]
+    fn the_queries_of_an_attached_container_are_caught_under_egress_rules() {
+        let mut net = network(1, false, false);
+        net.labels.insert(PolicyMode::EGRESS_LABEL.into(), "audit".into());
+
+        let state = state(vec![net.clone()], vec![endpoint(1, &net, 1, 1, None)]);
+        assert_eq!(caught_clients(&state, ME, &[].into()).len(), 1);
+    }
+
+    #[test]
     fn only_whole_labels_form_the_search_domain() {
         let names = ["db.app.dns.podman", "dns.podman", "mydns.podman", "db"];
         assert_eq!(names.map(without_search_domain), [Some("db.app"), None, None, None]);

@@ -105,10 +105,14 @@ pub fn direct_notice(container: &str, rights: &Rights, drops: &[EgressDrop], per
 
 #[cfg(test)]
 mod tests {
+    use pontoon_model::fixtures::world::ip;
+    use pontoon_model::id::EndpointId;
+    use pontoon_model::workload::Workload;
     use pontoon_proto::v1::Party;
 
     use super::*;
     use crate::features::egress::rights::Permit;
+    use crate::fixtures::small_state;
 
     #[test]
     fn only_a_recent_refusal_of_the_container_shows_its_own_name_server() {
@@ -134,6 +138,39 @@ mod tests {
             };
             let notice = direct_notice("api", rights, &[drop], Duration::from_secs(1));
             assert_eq!(notice.is_some(), expected, "{name} {out} {port} {age_ms}");
+        }
+    }
+
+    #[test]
+    fn the_cure_for_a_wanted_server_depends_on_its_place_and_on_the_engine() {
+        let web = small_state().endpoints.remove(&EndpointId(11)).unwrap();
+
+        for (runtime, to, cure) in [
+            (None, "192.0.2.1:53", "add 192.0.2.1 to that file"),
+            (Some(Runtime::Podman), "192.0.2.1:53", "again with --dns 192.0.2.1"),
+            (Some(Runtime::Cni), "192.0.2.1:53", "to the plugin in the CNI file"),
+            (None, "192.0.2.1:5353", "remove the rule"),
+            (None, "127.0.0.1:53", "remove the rule"),
+        ] {
+            let notice =
+                redirected_notice(&Endpoint { runtime, ..web.clone() }, to.parse().unwrap(), &[ip("192.0.2.9")]);
+            assert!(notice.evidence.ends_with("pontoond asks 192.0.2.9") && notice.cure.contains(cure), "{notice}");
+        }
+
+        assert!(
+            replaced_notice(&web, ip("127.0.0.1"), &[]).cure.starts_with("use a name server outside the container")
+        );
+    }
+
+    #[test]
+    fn only_a_rule_with_a_name_needs_the_answers_of_the_daemon() {
+        for (label, expected) in [("pay.example:443", true), ("192.0.2.1:443", false)] {
+            let mut state = small_state();
+            let web = state.endpoints[&EndpointId(11)].clone();
+            let workload = Workload::of(&web, [("pontoon.allow-out".into(), label.into())].into(), false);
+            state.workloads.insert((web.network, web.id), workload);
+
+            assert_eq!(has_name_rule(&rights_of(&state, &web)), expected, "{label}");
         }
     }
 }

@@ -279,3 +279,13 @@ fn an_address_that_returns_to_its_first_container_stays_fenced() {
     hand_to(&mut world, "db");
     assert_eq!(admitted(&world, fences, 2), Some(vec![1, 3]), "the other node knows only cache");
 }
+
+#[test]
+fn a_container_of_cni_has_its_derived_id_as_a_name() {
+    let mut world = World::new();
+    let db = world.state.endpoints.get_mut(&EndpointId(4)).unwrap();
+    db.runtime = Some(Runtime::Cni);
+
+    let id = short_id(db).unwrap();
+    assert_eq!(world.answer(&id), [4]);
+}

@@ -2,11 +2,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, Mac, NetworkId};
-use pontoon_model::object::{self, EngineSpec, Network};
+use pontoon_model::object::{self, EndpointState, EngineSpec, Family, Network};
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::state::State;
 
 use super::*;
+use crate::containers::seen::{SeenAttachment, SeenContainer, SeenEngine};
 use crate::dataplane::naming::KernelNames;
 use crate::dataplane::observed::HostFacts;
 use crate::fixtures::{self, ME, endpoint, network, sandbox, state};
@@ -121,5 +122,69 @@ fn an_old_daemon_with_a_container_of_such_a_network_is_named() {
     for (version, expected) in [("0.4.0", 1), ("0.5.0", 0), ("0.10.0", 0)] {
         state.nodes.values_mut().for_each(|node| version.clone_into(&mut node.version));
         assert_eq!(old_node_notices(&state).len(), expected, "{version}");
+    }
+
+    let mut state = on(&[network(1, false, false)]);
+    state.nodes.values_mut().for_each(|node| node.version = "0.4.0".into());
+    assert_eq!(old_node_notices(&state), []);
+}
+
+#[test]
+fn a_notice_names_at_most_five_containers() {
+    for (count, subject) in [
+        (1, "container c1 has"),
+        (5, "the containers c1, c2, c3, c4, c5 have"),
+        (7, "the containers c1, c2, c3, c4, c5 and 2 more have"),
+    ] {
+        let containers =
+            Vec::from_iter((1..=count).map(|id| Container { name: format!("c{id}"), ..Default::default() }));
+        let notices = host_notices(containers.iter().map(|container| (container, &Obstacle::Started)), "");
+        assert!(notices[0].evidence.starts_with(subject), "{notices:?}");
+    }
+}
+
+#[test]
+fn a_container_wants_one_interface_only_while_it_runs_on_a_network_with_the_option() {
+    let mut state = on(&[network(1, false, false), with_option(network(2, false, false))]);
+    assert!(container(&state, &fixtures::facts()).wants_one_interface());
+
+    state.endpoints.get_mut(&EndpointId(12)).unwrap().state = EndpointState::Stopped;
+    assert!(!container(&state, &fixtures::facts()).wants_one_interface());
+}
+
+#[test]
+fn a_container_of_docker_runs_once_the_engine_lists_its_endpoint() {
+    let mut state = on(&[with_option(network(1, false, false))]);
+    state.endpoints.get_mut(&EndpointId(11)).unwrap().engine_id = Some("e11".into());
+    let container = container(&state, &fixtures::facts());
+    assert!(container.is_of_docker);
+
+    for (endpoint, idle, expected) in [("e11", false, true), ("e11", true, false), ("e12", false, false)] {
+        let attachments = vec![SeenAttachment { endpoint: endpoint.into(), ..SeenAttachment::default() }];
+        let containers = vec![SeenContainer { idle, attachments, ..SeenContainer::default() }];
+
+        let engine = SeenEngine { containers, ..SeenEngine::default() };
+        assert_eq!(is_running(&state, &container, &engine), expected, "{endpoint} {idle}");
+    }
+}
+
+#[test]
+fn only_a_container_that_owns_its_routes_gets_the_usual_metric() {
+    let state = on(&[with_option(network(1, false, false))]);
+
+    for (network, is_admin, metric) in [("net1", true, 1024), ("net1", false, 2048), ("bridge", true, 2048)] {
+        let wishes = Wishes::new(&state, &state.endpoints[&EndpointId(11)], [(network.into(), 0)].into(), is_admin);
+        assert_eq!(wishes.metric(Family::V6), metric, "{network} {is_admin}");
+    }
+}
+
+#[test]
+fn a_network_is_the_favourite_only_with_a_higher_priority_than_another() {
+    let state = on(&[1, 2].map(|id| with_option(network(id, false, false))));
+    let container = container(&state, &fixtures::facts());
+
+    for (priority, favourite) in [(5, Some(12)), (-5, Some(11)), (0, None)] {
+        let wishes = Wishes::new(&state, &state.endpoints[&EndpointId(11)], [("net2".into(), priority)].into(), false);
+        assert_eq!(wishes.favourite(&state, &container), favourite.map(EndpointId), "{priority}");
     }
 }

@@ -102,3 +102,32 @@ pub fn wide_warning(answer: &v1::ListDropsResponse) -> Option<String> {
          containers of network {network}: {cure}"
     ))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::containers::compose;
+
+    #[test]
+    fn no_file_can_give_a_label_to_the_container_of_a_hook() {
+        let hook = Identity::Container("job".into(), Vec::new(), [(compose::HOOK.into(), "pre_start".into())].into());
+
+        assert_eq!(hook.rules_label(RuleKind::Egress), None);
+    }
+
+    #[test]
+    fn the_warning_about_a_wide_egress_rule_names_only_the_refused_containers_without_a_lasting_name() {
+        let drop = |name: &str, selector: &str, allowed| {
+            let from = Some(v1::Party { name: name.into(), node_name: "node1".into(), selector: selector.into() });
+            v1::EgressDrop { from, allowed, ..v1::EgressDrop::default() }
+        };
+        let answer = v1::ListDropsResponse {
+            egress_drops: vec![drop("job", "any", false), drop("allowed", "any", true), drop("web", "name=web", false)],
+            egress_suggestions: vec![v1::PolicyRule { from: vec!["any".into()], ..v1::PolicyRule::default() }],
+            ..v1::ListDropsResponse::default()
+        };
+
+        let warning = wide_warning(&answer).unwrap();
+        assert!(warning.contains("such as job, so") && warning.ends_with("--suggest --labels prints"), "{warning}");
+    }
+}

@@ -9,7 +9,7 @@ use pontoon_model::selector::Selector;
 use pontoon_model::service::PublishedPort;
 use pontoon_proto::v1::{
     DefaultRouteUse, EndQuestion, JudgeEgressRequest, JudgeEgressResponse, Level, ProbeQuestion, ProbeResult,
-    Resolution, StepKind, UnansweredCall, WhyStep,
+    Resolution, StepKind, UnansweredCall, Way, WhyStep,
 };
 
 use super::{Connection, DB, Fault, NET, WEB, add_service, assert_says, endpoint, give_to_docker, resolution};
@@ -43,7 +43,7 @@ pub(super) fn published() -> Connection {
     connection
 }
 
-fn question(words: &str) -> Question {
+pub(super) fn question(words: &str) -> Question {
     let (from, to) = words.split_once(' ').unwrap();
     Question::parse(from, to).unwrap()
 }
@@ -308,14 +308,16 @@ fn an_outside_name_without_a_usable_address_names_its_source() {
     }
 }
 
+/// Returns a connection without an answer, whose client may call the outside.
+pub(super) fn outbound() -> Connection {
+    let mut connection = Connection::unanswered();
+    connection.network().internal = false;
+    connection
+}
+
 #[test]
 fn a_failed_call_to_the_outside_is_compared_between_hosts() {
     let words = "web 203.0.113.9:443";
-    let outbound = || {
-        let mut connection = Connection::unanswered();
-        connection.network().internal = false;
-        connection
-    };
     let result = |works: bool| Some(ProbeResult { round_trip_us: works.then_some(1), ..ProbeResult::default() });
 
     for (own, other, expected) in [
@@ -330,7 +332,70 @@ fn a_failed_call_to_the_outside_is_compared_between_hosts() {
 
     let mut restricted = outbound();
     restricted.network().labels.insert(PolicyMode::EGRESS_LABEL.into(), "enforce".into());
-    for (connection, words) in [(restricted, words), (outbound(), "web 172.17.0.1:443")] {
+    let mut without_port = outbound();
+    without_port.client().probes[0].error = "address not available".into();
+
+    for (connection, words) in [
+        (restricted, words),
+        (without_port, words),
+        (outbound(), "web 172.17.0.1:443"),
+        (outbound(), "web [fe80::1]:443"),
+        (outbound(), "web node2:22"),
+    ] {
         assert!(steps(&connection, words, true).last().unwrap().comparison().is_none(), "{words}");
+    }
+}
+
+/// Returns the step of a failed call to the outside, which the client's host also fails to make, and another host makes.
+fn compared(error: &str, own_interface: &str) -> WhyStep {
+    let words = "web 203.0.113.9:443";
+    let mut connection = outbound();
+    connection.client().probes[0].error = error.into();
+    let mut step = steps(&connection, words, true).pop().unwrap();
+    assert_eq!(Vec::from_iter(step.comparison().unwrap().probes().iter().map(|(node, _)| node.0)), [1, 2, 3]);
+
+    let own = ProbeResult { way: Some(Way { taken: own_interface.into(), ..Way::default() }), ..Default::default() };
+    step.compare(&[Some(own), Some(ProbeResult { round_trip_us: Some(1), ..ProbeResult::default() })]);
+    verdict(&question(words), vec![vec![step]]).steps.remove(0)
+}
+
+#[test]
+fn a_comparison_says_nothing_about_an_address_on_the_host_itself() {
+    for (interface, is_compared) in [("eth0", true), ("lo", false), ("docker0", false), ("br-0a1b", false)] {
+        assert_eq!(compared("", interface).evidence.contains("host node2 reaches"), is_compared, "{interface}");
+    }
+}
+
+#[test]
+fn a_comparison_replaces_only_the_plainest_guess() {
+    assert!(compared("", "eth0").cure.starts_with("an allow-list"));
+    assert!(compared("connection refused", "eth0").cure.contains("127.0.0.1; otherwise an allow-list"));
+}
+
+#[test]
+fn the_cure_for_a_client_without_a_route_depends_on_its_networks_and_on_the_family() {
+    for (mut connection, to, link, expected) in [
+        (Connection::unanswered(), "203.0.113.9", "", "its networks are internal"),
+        (outbound(), "203.0.113.9", "", "restart the container, which restores its default route"),
+        (outbound(), "[2001:db8::9]", "", "put the client on a network with --ipv6"),
+        (outbound(), "203.0.113.9", "eth1", "cannot send to 203.0.113.9: the route to"),
+    ] {
+        connection.client().probes[0].way = Some(Way { link: link.into(), ..Way::default() });
+        call_says(&connection, &format!("web {to}:443"), expected);
+    }
+}
+
+#[test]
+fn the_gateway_address_leads_to_the_host_only_on_an_open_network_with_one_interface() {
+    for (mut connection, one_interface, to, is_call) in [
+        (outbound(), "true", "10.0.1.1", true),
+        (outbound(), "true", "10.0.1.77", false),
+        (outbound(), "false", "10.0.1.1", false),
+        (Connection::unanswered(), "true", "10.0.1.1", false),
+    ] {
+        connection.network().labels.insert("pontoon.one-interface".into(), one_interface.into());
+
+        let caller = connection.knowing(|known| known.caller(&question(&format!("web {to}:80"))));
+        assert_eq!(caller.is_some(), is_call, "{one_interface} {to}");
     }
 }

@@ -209,7 +209,9 @@ fn an_address_that_the_server_has_left_since_the_clients_start_is_a_warning() {
         (left_by("other", 11), 30, ""),
         (Lease { address: "fd00:1::9".parse().unwrap(), ..left_by("db", 11) }, 30, ""),
         (Lease { state: LeaseState::Kept, ..of_replica.clone() }, 30, warning),
+        (Lease { state: LeaseState::Kept, since: Timestamp(10), ..of_replica.clone() }, 30, ""),
         (of_replica, 30, ""),
+        (left_by("shop-web-1", 11), 30, ""),
     ] {
         let summary = with_lease(old.clone(), server_start).answer().summary;
         assert_eq!(summary, format!("web reaches db:5432{expected}"), "{old:?}");
@@ -238,6 +240,7 @@ fn the_address_of_a_dead_host_is_a_warning_unless_it_leads_to_the_server() {
         connection.db().stored_owner = Some(pontoon_model::owner::Owner::Engine);
         connection.state.reindex();
         connection.dead.insert(NodeId(3));
+        connection.services.dead = Arc::new(connection.dead.clone());
 
         let summary = connection.answer().summary;
         assert!(summary.contains(expected) && summary.contains("but") == (name != "db"), "{summary}");
@@ -268,4 +271,32 @@ fn the_history_names_the_last_holder_of_an_unused_address() {
 
     let answer = verdict(&connection.question(), vec![vec![step]]);
     assert_says(&answer, "no container has 10.0.1.9; db on node2 had the address at 1970-01-01T00:01:00Z");
+}
+
+#[test]
+fn the_address_of_another_container_is_a_warning_only_if_that_had_the_name_during_the_clients_run() {
+    for (alias, state, since, warns) in [
+        ("db", EndpointState::Stopped, 11, true),
+        ("db", EndpointState::Stopped, 10, false),
+        ("queue", EndpointState::Stopped, 11, false),
+        ("queue", EndpointState::Active, 11, false),
+    ] {
+        let mut connection = with_lease(lease(9, "other", EndpointId(7), since), 30);
+        let other = connection.add(7, "other");
+        other.aliases.push(alias.into());
+        other.state = state;
+        connection.dead.insert(NodeId(3));
+
+        let summary = connection.answer().summary;
+        assert_eq!(summary.contains("has changed its address"), warns, "{alias} {state:?} {since}");
+    }
+}
+
+#[test]
+fn a_word_of_the_name_of_a_running_container_leads_to_that_name() {
+    for (state, command) in [(EndpointState::Active, "# pontoon why web shop-queue-1"), (EndpointState::Stopped, "")] {
+        let mut connection = Connection { to: "queue", ..Connection::working() };
+        connection.add(10, "shop-queue-1").state = state;
+        assert_eq!(connection.commands().concat(), command);
+    }
 }

@@ -1,9 +1,10 @@
 //! Containers that only an engine knows.
 
-use pontoon_proto::v1::ContainerRun;
+use pontoon_model::container::Health;
+use pontoon_proto::v1::{ContainerRun, FailedCheck, Finding, WhyResponse};
 
-use super::{Connection, add_service, assert_says, give_to_docker};
-use crate::diagnosis::why::{FollowUp, Missing, Question, verdict};
+use super::{Connection, DB, add_service, assert_says, give_to_docker};
+use crate::diagnosis::why::{FollowUp, Missing, NoAnswer, Question, WalkStep, verdict};
 
 pub(super) fn run(status: &str, restarts: u64) -> ContainerRun {
     ContainerRun { name: "api".into(), status: status.into(), restarts, ..ContainerRun::default() }
@@ -89,4 +90,64 @@ fn the_owner_of_a_shared_network_stands_in_for_a_running_client() {
         let missing = Missing { name: name.into(), node: None };
         assert_eq!(missing.through_owner(&question("api"), &run, "node2"), client.map(question), "{name} {run:?}");
     }
+}
+
+impl Connection {
+    /// Returns the answer after a change of the step that asks the engines.
+    fn answer_with_engines(&self, change: impl FnOnce(&Missing, &mut WalkStep)) -> WhyResponse {
+        let mut step = self.find_pairs().unwrap_err();
+        let Some(FollowUp::Engines(missing)) = step.follow_up().cloned() else { panic!("{step:?}") };
+
+        change(&missing, &mut step);
+        verdict(&self.question(), vec![vec![step]])
+    }
+
+    fn explained_by(&self, run: &ContainerRun) -> WhyResponse {
+        self.answer_with_engines(|missing, step| missing.explain(step, &self.state, &self.question(), run, "node2"))
+    }
+}
+
+#[test]
+fn the_engine_tells_why_a_running_backend_is_not_ready() {
+    let mut connection = Connection { to: "s1", ..Connection::working() };
+    add_service(&mut connection.state, 1, &[DB.0]);
+    give_to_docker(connection.db());
+    connection.db().service.health = Some(Health::Starting);
+    let checked = |exit_code| ContainerRun {
+        failed_check: Some(FailedCheck { exit_code, output: String::new() }),
+        ..run("running", 0)
+    };
+
+    for (run, expected) in [
+        (run("paused", 0), "api on node2 is paused | resume the container"),
+        (checked(1), "the health check fails in api on node2 (exit code 1) | unless the server is still starting"),
+        (checked(127), "the check cannot run its program"),
+        (run("running", 0), "wait for the backend"),
+    ] {
+        assert_says(&connection.explained_by(&run), expected);
+    }
+}
+
+#[test]
+fn a_paused_container_that_is_no_backend_lacks_the_network_first() {
+    let mut connection = Connection { to: "s1", ..Connection::working() };
+    add_service(&mut connection.state, 1, &[]);
+
+    assert_says(&connection.explained_by(&run("paused", 0)), "docker network connect net1 api");
+}
+
+#[test]
+fn an_engine_or_a_node_without_an_answer_may_have_the_missing_container() {
+    let connection = Connection { to: "api", ..Connection::working() };
+    let failure = Finding { evidence: "Docker is silent".into(), cure: "start it".into(), ..Finding::default() };
+    let silent_node = Connection { server: Err(NoAnswer::Older), ..Connection::unanswered() }.steps().pop().unwrap();
+
+    let answer = connection.answer_with_engines(|missing, step| missing.blame_engine(step, &failure, "node2"));
+    assert_says(&answer, "on node2, Docker is silent | start Docker, and then the container");
+
+    let answer = connection.answer_with_engines(|_, step| step.add_silent_engine(&failure, "node2"));
+    assert_says(&answer, "on node2, Docker is silent | if the container belongs on node2: start it; otherwise");
+
+    let answer = connection.answer_with_engines(|_, step| step.add_silent_node(silent_node, "node2"));
+    assert_says(&answer, "; but node node2 has an older daemon | if the container belongs on node2: upgrade pontoond");
 }

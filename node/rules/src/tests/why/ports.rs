@@ -1,13 +1,13 @@
 //! The steps behind a published port, and behind a port of `docker run -p`.
 
-use pontoon_model::object::EndpointState;
+use pontoon_model::object::{Endpoint, EndpointState};
 use pontoon_model::policy::PolicyMode;
 use pontoon_model::port::PortMapping;
 use pontoon_model::selector::{Selector, Term};
 use pontoon_model::service::PublishedPort;
 use pontoon_proto::v1::{EndQuestion, ProbeResult};
 
-use super::calls::{call, call_says, published};
+use super::calls::{call, call_says, published, steps};
 use super::{Connection, DB, Fault, add_service, assert_says, give_to_docker, give_to_podman};
 use crate::diagnosis::why::verdict;
 
@@ -158,4 +158,67 @@ fn podmans_port_needs_a_network_and_a_listener_of_the_called_family() {
 
     connection.db().addresses.push("fd00:1::6".parse().unwrap());
     call_says(&connection, BY_IPV6, "which -p does not reach | set the server's listen address to ::");
+}
+
+#[test]
+fn a_backend_that_has_the_target_only_on_loopback_gets_no_other_target() {
+    let mut connection = published();
+    connection.server().listeners = vec!["127.0.0.1:5432".into(), "0.0.0.0:80".into()];
+
+    call_says(&connection, "outside node1:443", "only on 127.0.0.1:5432 | set the server's listen address");
+}
+
+#[test]
+fn a_refused_port_is_compared_with_the_ports_of_the_engines() {
+    let mut connection = forwarded();
+    connection.client().probes[0].error = "connection refused".into();
+
+    for (words, expected) in [
+        ("outside node2:5432", "# pontoon why outside node2:8080"),
+        ("outside node1:8080", "# pontoon why outside node2:8080"),
+        ("outside node2:8080/udp", "create the container again with -p 8080:5432/udp"),
+    ] {
+        call_says(&connection, words, expected);
+    }
+
+    connection.db().ports.push("0.0.0.0:8080->5432/udp".into());
+    call_says(&connection, BY_IPV4, "Failure Probe");
+}
+
+/// Returns [`forwarded`] with an answer, for a container that Docker or podman runs.
+fn answered(give: fn(&mut Endpoint)) -> Connection {
+    let mut connection = forwarded();
+    connection.client().probes[0].round_trip_us = Some(1);
+    connection.db().egress_host = Some(2);
+    give(connection.db());
+    connection
+}
+
+#[test]
+fn dockers_proxy_may_answer_a_client_with_ipv6() {
+    let is_doubted = |give, words| {
+        let connection = answered(give);
+        let answer = verdict(&connection.question(), vec![steps(&connection, words, true)]);
+        answer.steps.last().unwrap().evidence.contains("Docker's proxy may have answered")
+    };
+
+    assert!(is_doubted(give_to_docker, BY_IPV6));
+    assert!(!is_doubted(give_to_docker, BY_IPV4));
+    assert!(!is_doubted(give_to_podman, BY_IPV6));
+}
+
+#[test]
+fn only_an_answer_without_dockers_proxy_excuses_a_missing_listener() {
+    for (mut connection, level) in [(answered(give_to_docker), "Failure"), (answered(give_to_podman), "Warning")] {
+        connection.server().listeners.clear();
+        call_says(&connection, BY_IPV4, &format!("{level} Listener: nothing listens"));
+    }
+}
+
+#[test]
+fn a_hung_server_behind_an_engines_port_is_named() {
+    let mut connection = answered(give_to_docker);
+    connection.server().unaccepted = 3;
+
+    call_says(&connection, BY_IPV4, "accepts no connection");
 }

@@ -245,11 +245,12 @@ fn the_cure_depends_on_the_owner_and_the_purpose_of_a_rule() {
         (true, "inet pontoon input", "iif @inside", "Pontoon keeps the guests of a bridge from the cluster"),
         (true, "inet pontoon forward", "iif @opened4", "switch forwarding on"),
         (true, "inet pontoon.egress unbound", "drop", "this rule is Pontoon's, and applies the egress rules"),
-        (true, "inet pontoon input", "drop", "this rule is Pontoon's"),
+        (true, "inet pontoon input", "drop", "this rule is Pontoon's: pontoon status"),
         (false, "ip filter INPUT", "fib saddr type local iif @inside oif @opened4", "change that rule"),
         (false, "ip mangle PREROUTING", r#"iifname != "docker0""#, "change that rule"),
         (false, "ip raw PREROUTING", r#"iifname != "eth0""#, "change that rule"),
         (false, "ip raw PREROUTING", r#"iifname != "docker_gwbridge""#, "without its userland proxy"),
+        (false, "ip raw PREROUTING", r#"iifname != "docker0""#, "Docker publishes no such port"),
     ] {
         let mut traces = traces(11, 0);
         let host = host_trace(&mut traces, 2);
@@ -316,5 +317,22 @@ fn probes_that_leave_the_cluster_with_the_containers_address_lack_nat() {
         let loss = only_loss(&plan, &traces);
         assert_eq!(loss.evidence, "the probes leave host node1 through I for B, and no answer returns");
         assert!(loss.cure.contains(guess), "{loss:?}");
+    }
+}
+
+#[test]
+fn a_connection_that_ends_with_a_reset_is_traced_whole_and_fails_only_at_a_rule() {
+    let mut connection = Connection::working();
+    connection.client().probes[0].is_reset = true;
+    let plan = plan(&connection.steps());
+    assert!(plan.probes[&NodeId(1)].connects);
+
+    for has_rule in [false, true] {
+        let mut traces = traces(8, 0);
+        host_trace(&mut traces, 1).drops.extend(has_rule.then(RuleDrop::default));
+
+        let mut step = connection.steps().pop().unwrap();
+        step.locate(locate(&plan, &traces));
+        assert_eq!(verdict(&connection.question(), vec![vec![step]]).works, !has_rule);
     }
 }

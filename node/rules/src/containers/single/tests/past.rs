@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::containers::single::{add_networks, add_volumes, mark_empty, overlaps, shared_name_of, shared_names};
+use crate::diagnosis::events::of_roles;
 
 impl Hosts {
     /// Returns two hosts, of which the second has taken over, and the first is back.
@@ -391,11 +392,12 @@ fn two_copies_that_have_served_during_a_cut_leave_a_trace() {
 
     let before = hosts.hosts[&1].roles.clone();
     hosts.tell(2, 1);
-    let found = overlaps(&hosts.view(1), NodeId(1), &before, &hosts.hosts[&1].roles, Timestamp(9_000));
+    let events = of_roles(&hosts.view(1), NodeId(1), &before, &hosts.hosts[&1].roles, Timestamp(9_000));
+    let found = Vec::from_iter(events.iter().map(|event| [&event.node, &event.container, &event.text]));
 
     let expected = "container db on node1 and its other copy db on node2 have both served from 1970-01-01T00:00:05Z to \
                     1970-01-01T00:00:09Z, each with its own data";
-    assert_eq!(found, [("db".to_owned(), expected.to_owned())]);
+    assert_eq!(found, [["node1", "db", expected]]);
 }
 
 #[test]

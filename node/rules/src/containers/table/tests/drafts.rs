@@ -228,6 +228,11 @@ fn the_addresses_of_a_merged_draft_are_former_addresses_while_one_of_its_contain
     let mut past = PastAddresses::default();
     past.add_removed(&before, &site.tables[1]);
 
+    // The namesake on the draft's own host comes first.
+    site.world.ok(site.grant(0, None));
+    site.run(0, "web");
+    site.report(0);
+
     let new = site.serve(1);
     site.report(1);
     site.lead();
@@ -236,43 +241,70 @@ fn the_addresses_of_a_merged_draft_are_former_addresses_while_one_of_its_contain
     assert_eq!(view.endpoints[&new.id].former_addresses, old.addresses);
     assert_eq!(view.service_named(new.network, "web").unwrap().former_addresses, service.addresses);
 
+    view.networks.get_mut(&new.network).unwrap().subnets[0].cidr = "10.208.0.0/24".parse().unwrap();
+    assert_eq!(past.of_drafts(&view, old.node), [], "the network has these addresses itself");
+
     site.stop(1, &new);
     site.report(1);
     assert_eq!(past.of_drafts(&site.world.state, old.node), []);
 }
 
+impl Site {
+    /// Runs and reports a backend of the service `web` of a Compose project.
+    fn serve_project(&mut self, host: usize, project: &str) -> Endpoint {
+        let endpoint = self.serve(host);
+        let row = self.tables[host].holdings[&endpoint.network].row(endpoint.id).unwrap();
+        let mut workload = row.workload.clone().unwrap();
+
+        workload.labels.insert("com.docker.compose.project".into(), project.into());
+        self.step(host, Event::Labelled(workload));
+        self.report(host);
+        endpoint
+    }
+
+    /// Lets the leader follow the labels while some hosts are dead. Returns the network of each published port.
+    fn publishers(&mut self, dead: &[NodeId]) -> Vec<NetworkId> {
+        for _ in 0..3 {
+            for (command, _) in declarations_with_dead(&self.world.state, &dead.iter().copied().collect()).commands {
+                self.world.ok(command);
+            }
+        }
+        self.world.state.published().map(|(service, _)| service.network).collect()
+    }
+
+    /// Returns a site on which the project `old` has a port, and a project on the second host wants it too.
+    fn with_two_projects(project: &str) -> (Self, [Endpoint; 2]) {
+        let mut site = Self::new(2, "10.0.0.0/24");
+        let old = site.serve_project(0, "old");
+        site.publishers(&[]);
+
+        site.draft();
+        let new = site.serve_project(1, project);
+        assert_eq!(site.publishers(&[]), [old.network]);
+        (site, [old, new])
+    }
+}
+
 #[test]
 fn a_renamed_project_takes_a_port_from_a_dead_host_and_keeps_it() {
     for (project, takes_over) in [("new", true), ("old", false)] {
-        let mut site = Site::new(2, "10.0.0.0/24");
-        let serve = |site: &mut Site, host: usize, project: &str| {
-            let endpoint = site.serve(host);
-            let row = site.tables[host].holdings[&endpoint.network].row(endpoint.id).unwrap();
-            let mut workload = row.workload.clone().unwrap();
-
-            workload.labels.insert("com.docker.compose.project".into(), project.into());
-            site.step(host, Event::Labelled(workload));
-            site.report(host);
-            endpoint
-        };
-        let lead = |site: &mut Site, dead: &[NodeId]| {
-            for _ in 0..3 {
-                for (command, _) in declarations_with_dead(&site.world.state, &dead.iter().copied().collect()).commands
-                {
-                    site.world.ok(command);
-                }
-            }
-            Vec::from_iter(site.world.state.published().map(|(service, _)| service.network))
-        };
-
-        let old = serve(&mut site, 0, "old");
-        lead(&mut site, &[]);
-        site.draft();
-        let new = serve(&mut site, 1, project);
-        assert_eq!(lead(&mut site, &[]), [old.network]);
+        let (mut site, [old, new]) = Site::with_two_projects(project);
+        assert_eq!(site.publishers(&[old.node, new.node]), [old.network]);
 
         let holder = if takes_over { new.network } else { old.network };
-        assert_eq!(lead(&mut site, &[old.node]), [holder]);
-        assert_eq!(lead(&mut site, &[]), [holder]);
+        assert_eq!(site.publishers(&[old.node]), [holder]);
+        assert_eq!(site.publishers(&[]), [holder]);
     }
+}
+
+#[test]
+fn a_renamed_project_keeps_a_port_that_it_has_opened_without_a_majority() {
+    let (mut site, [_, new]) = Site::with_two_projects("new");
+    let open = ["8080/tcp".parse().unwrap()].into();
+    let ports = ReportPorts { network: new.network, node: new.node, ifname: "link".into(), open, taken: [].into() };
+
+    let context = site.context(1, &site.world.state);
+    site.tables[1].declare_link(context, ports).unwrap();
+    site.report(1);
+    assert_eq!(site.publishers(&[]), [new.network]);
 }

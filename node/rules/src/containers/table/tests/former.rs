@@ -175,6 +175,19 @@ fn a_stopped_or_removed_container_leaves_an_address_for_its_name() {
 }
 
 #[test]
+fn a_past_address_may_return_until_a_container_has_had_it() {
+    let mut before = pair();
+    before.run(0, "db");
+    let mut past = PastAddresses::default();
+    past.add_removed(&before.tables[0], &Table::default());
+
+    let mut site = pair();
+    assert!(past.may_return(&site.tables[0], site.network.id));
+    site.run(0, "stranger");
+    assert!(!past.may_return(&site.tables[0], site.network.id));
+}
+
+#[test]
 fn a_past_address_is_kept_once_and_only_a_new_container_gets_it() {
     let mut before = pair();
     let [_, _, app] = ["db", "web", "app"].map(|name| before.run(0, name));
@@ -230,7 +243,9 @@ fn the_addresses_of_a_dead_host_lead_to_a_namesake_until_the_host_is_back() {
 fn an_address_follows_a_move_and_its_host_gives_it_away_last() {
     let mut site = Site::new(2, "10.0.0.0/28");
     let [old, job] = ["api", "job"].map(|name| site.run_reported(0, name, &[]));
-    let new = site.run_reported(1, "api", &[]);
+    let [new, ended_job] = ["api", "job"].map(|name| site.run_reported(1, name, &[]));
+    site.stop(1, &ended_job);
+    site.report(1);
 
     site.stop(0, &old);
     site.report(0);

@@ -330,6 +330,49 @@ mod tests {
     }
 
     #[test]
+    fn the_wide_opening_of_other_packets_names_the_other_host() {
+        let in_tunnel = Dropped { spot: Spot { hook: Input, is_reply: false, is_wrapped: true }, ..inbound() };
+        let answer = || reply(Input, "eth0", "");
+        let outbound = || request(Output, "", "eth0");
+
+        for (chain, dropped, expected) in [
+            ("ip filter INPUT", in_tunnel, "ufw prepend allow from 192.0.2.1"),
+            ("ip filter INPUT", answer(), "ufw prepend allow from 192.0.2.2"),
+            ("ip filter OUTPUT", outbound(), "ufw prepend allow out to 192.0.2.2"),
+            ("inet t input", answer(), "nft insert rule inet t input ip saddr 192.0.2.2 accept"),
+            ("inet t output", outbound(), "nft insert rule inet t output ip daddr 192.0.2.2 accept"),
+            ("inet firewalld filter_INPUT", answer(), ""),
+            ("ip filter INPUT", request(Input, "lo", ""), ""),
+        ] {
+            let filters = Filters { tool: HostFirewall::Ufw, ..Filters::default() };
+            let opening = filters.wide_opening(&Dropped { chain: Some(chain.into()), ..dropped });
+            assert_eq!(opening.first().map(ToString::to_string).unwrap_or_default(), expected, "{chain}");
+        }
+    }
+
+    #[test]
+    fn firewalld_opens_a_port_for_all_unless_a_rule_precedes_its_ports() {
+        for (chain, change) in [("filter_IN_public", "--add-port=80/tcp"), ("filter_IN_public_deny", "--add-rich-rule")]
+        {
+            let filters = Filters { tool: HostFirewall::Firewalld, ..Filters::default() };
+            let opening =
+                filters.wide_opening(&Dropped { chain: Some(format!("inet firewalld {chain}")), ..inbound() });
+            assert!(opening[0].to_string().contains(change), "{opening:?}");
+        }
+    }
+
+    #[test]
+    fn only_a_request_from_outside_to_an_engines_bridge_is_opened_by_its_called_port() {
+        for (incoming, outgoing, names_port) in
+            [("eth0", "docker0", true), ("eth0", LINK, false), (LINK, "docker0", false)]
+        {
+            let dropped = request(Forward, incoming, outgoing);
+            let opening = Filters::default().opening_behind_nat(&dropped, &KernelNames::default(), Some(8080));
+            assert_eq!(opening[0].to_string().contains("--ctorigdstport 8080"), names_port, "{opening:?}");
+        }
+    }
+
+    #[test]
     fn forwarding_is_opened_in_both_directions_at_the_interface_towards_the_containers() {
         for (incoming, outgoing, there, back) in [
             (LINK, "eth0", "-i ptb3fah1", "-o ptb3fah1"),

@@ -368,3 +368,40 @@ fn an_outer_port_takes_the_binding_and_dockers_port_stays_closed() {
     host.stop(10);
     assert_eq!(host.plan().closed, set(&["veth1", "veth1-pt", "veth3-pt"]));
 }
+
+#[test]
+fn only_an_enforced_sandbox_is_confined() {
+    for (mode, is_confined) in [("enforce", true), ("audit", false)] {
+        let mut host = Host::new();
+        host.set_mode(mode);
+        host.join(10, 1, 1);
+        host.plan();
+
+        let expected = is_confined.then(|| (fixtures::sandbox(1).netns, set(&["e10"])));
+        assert_eq!(host.bindings.confined(), expected.into_iter().collect());
+    }
+}
+
+#[test]
+fn the_own_port_of_a_container_of_docker_stays_closed_as_long_as_dockers_port() {
+    let mut host = Host::new();
+    host.join(10, 1, 1);
+    host.join(12, 1, 2);
+    host.port("veth1", Some(1), Some(5));
+    host.plan();
+
+    host.stop(10);
+    host.stop(12);
+    host.plan();
+    host.now += LEAVING_TIME;
+    host.plan();
+    assert_eq!(Vec::from_iter(host.bindings.sandboxes.into_keys()), [fixtures::sandbox(1).key]);
+}
+
+#[test]
+fn the_warning_about_too_many_addresses_names_the_container() {
+    let mut host = Host::new();
+    host.join(10, 1, 1);
+
+    assert!(host.container().overflow_notice().evidence.starts_with("container c10 has received more than"));
+}

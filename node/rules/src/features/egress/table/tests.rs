@@ -292,3 +292,56 @@ fn the_length_of_a_refusals_key_tells_its_family_and_its_port() {
     }
     assert_eq!(Refused::decode(&[0; 11], refusal), None);
 }
+
+#[test]
+fn only_the_change_that_binds_a_port_issues_its_ticket() {
+    let mut layout = Layout::new(0);
+    let wanted = [with([]), with([container(2, 0)]), with([])];
+
+    assert_eq!(wanted.map(|wanted| layout.update(&wanted).issues_ticket()), [false, true, false]);
+}
+
+#[test]
+fn a_ticket_stays_above_the_traffic_classes_and_its_claim_leads_to_it() {
+    let mut layout = Layout::new(0x7f_ffff);
+    let elements = layout.update(&with([container(2, 0)])).to;
+
+    let claims = elements.into_iter().filter(|(element, _)| element.set == "claims");
+    let claims = Vec::from_iter(claims.map(|(element, ticket)| (element.key, ticket)));
+    assert_eq!(claims, [(vec![Value::Class(0x8000_0061)], Some(Value::Class(0x8000_0060)))]);
+}
+
+#[test]
+fn the_tickets_of_an_earlier_daemon_stay_issued() {
+    let address = IpAddr::from([172, 18, 0, 2]);
+    let mut layout = Layout::new(0);
+    layout.inherit_tickets(|map| Vec::from_iter((map == "tickets4").then_some((address, 7))));
+
+    let issued = layout.elements().into_keys().filter(|element| element.set == "issued4").map(|element| element.key);
+    assert_eq!(Vec::from_iter(issued), [[Value::Class(7), Value::Address(address)]]);
+}
+
+#[test]
+fn an_enforced_port_needs_the_interlock_also_without_a_hold() {
+    let mut layout = Layout::new(0);
+    layout.update(&with([container(2, 0)]));
+
+    assert!(layout.interlock().closes_anything());
+}
+
+#[test]
+fn each_admitted_packet_gets_the_proof_and_ipv6_gets_its_checksum_back_first() {
+    let rules = tables(&KernelNames::default()).map(|table| table.rules).concat();
+    let words = Vec::from_iter(rules.split_whitespace()).join(" ");
+    let proof = "meta pkttype set host meta priority set meta priority | 0:10 accept";
+
+    for expected in [
+        format!("chain admit4 {{ {proof} }}"),
+        format!("jump restore_checksum {proof} }}"),
+        format!("@passed4 {proof}"),
+        "@passed6 goto admit6".to_owned(),
+        "meta priority set ip saddr map @tickets4 goto admit4".to_owned(),
+    ] {
+        assert!(words.contains(&expected), "{expected} is missing in {rules}");
+    }
+}
