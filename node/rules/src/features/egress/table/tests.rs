@@ -345,3 +345,11 @@ fn each_admitted_packet_gets_the_proof_and_ipv6_gets_its_checksum_back_first() {
         assert!(words.contains(&expected), "{expected} is missing in {rules}");
     }
 }
+
+#[test]
+fn the_map_of_the_claims_has_a_size_for_the_kernels_faster_hash() {
+    let declarations = tables(&KernelNames::default()).map(|table| table.declaration("t")).concat();
+
+    let claims = declarations.lines().find(|line| line.contains("map claims {")).unwrap();
+    assert!(claims.contains(" size "), "{claims}");
+}
