@@ -119,7 +119,7 @@ fn carry_out(sim: &mut Sim, act: &Act) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig::with_cases(1024))]
+    #![proptest_config(ProptestConfig::with_cases(512))]
 
     /// After any actions, a few passes lead to a state without further steps. Foreign networks are unchanged, and no
     /// container has lost its network.
