@@ -136,7 +136,8 @@ pub(crate) fn act_with_docker(interfaces: Interfaces, has_encryption: bool) -> R
     let firewalls = [Act::FlushIptables, Act::ReloadIptables, Act::Ufw, Act::Firewalld];
     let others = [Act::RestartEngine, Act::ConnectNetwork, Act::FillDisk];
     let mut acts = both_ways(&[&FLUSH_AND_RELOAD[..], &firewalls, &others].concat());
-    acts.push((Act::RestartContainers, Daemons::Running));
+    // The reload without a flush is the workaround for the known issue about a flush.
+    acts.extend([(Act::ReloadOwnTable, Daemons::Stopped), (Act::RestartContainers, Daemons::Running)]);
 
     Site::run((Engine::Docker, interfaces), has_encryption, None, |cluster, site| judge(cluster, site, &acts))
 }
