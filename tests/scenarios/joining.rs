@@ -70,7 +70,10 @@ fn a_join_to_an_address_without_a_member_is_refused() -> Result<()> {
             bench_bound(start.elapsed(), Duration::from_secs(5));
         }
         ensure!(cluster.status(1)?["cluster_id"] == "", "it has joined something");
-        Ok(())
+
+        // docs/known-issues.md: the same command works once the member answers.
+        cluster.init()?;
+        cluster.cli(1).run(&format!("join {} 192.168.140.200 --name h2", cluster.token())).map(drop)
     })
 }
 
