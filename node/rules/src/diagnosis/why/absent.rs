@@ -63,15 +63,17 @@ impl ClusterFacts<'_> {
 
         let evidence =
             format!("no container and no service on a network of Pontoon is called {:?}", called.to_string());
-        if let Some(name) = self.similar_name(&called.name) {
-            let cure = format!("a guess: use the name {name}");
-            let corrected = question_with(called.renamed(&name));
-            return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
-        }
 
+        // An exact word of a name is better evidence than a similar name.
         if let Some(name) = self.longer_name(&called.name) {
             let cure = format!("a guess: use the name {name}, or create that container with the alias {}", called.name);
             let corrected = question_with(called.renamed(name));
+            return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
+        }
+
+        if let Some(name) = self.similar_name(&called.name) {
+            let cure = format!("a guess: use the name {name}");
+            let corrected = question_with(called.renamed(&name));
             return WalkStep::failure(StepKind::Name, evidence, cure).run("", corrected.command());
         }
 

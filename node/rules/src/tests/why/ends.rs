@@ -300,3 +300,11 @@ fn a_word_of_the_name_of_a_running_container_leads_to_that_name() {
         assert_eq!(connection.commands().concat(), command);
     }
 }
+
+#[test]
+fn a_container_with_the_name_as_a_word_is_a_better_guess_than_a_similar_name() {
+    let mut connection = Connection { to: "db2", ..Connection::working() };
+    connection.add(10, "shop-db2-1");
+
+    assert_eq!(connection.commands(), ["# pontoon why web shop-db2-1"]);
+}
