@@ -208,15 +208,18 @@ async fn admit(
 ) -> Result<Admitted, DaemonError> {
     let is_own = |address| host::require_local(address).is_ok();
     let is_hidden = client.seen_as.is_some_and(|seen| !is_own(seen)) && is_own(node.advertise.ip());
+    let lacks_call_back = |error: &DaemonError| error.is(ErrorKind::AdvertiseUnreachable);
 
-    let mut tries_left = if is_hidden { 1 } else { HANDSHAKE_TRIES };
-    let error = loop {
-        tries_left -= 1;
-        match admit_with_retries(client, &node, token).await {
-            Err(error) if error.is(ErrorKind::AdvertiseUnreachable) && tries_left == 0 => break error,
-            Err(error) if error.is(ErrorKind::AdvertiseUnreachable) => {}
-            answer => return answer,
+    // No further call back would pass a NAT without a forwarded port.
+    let mut answer = admit_with_retries(client, &node, token).await;
+    for _ in 1..HANDSHAKE_TRIES {
+        if !is_hidden && answer.as_ref().is_err_and(lacks_call_back) {
+            answer = admit_with_retries(client, &node, token).await;
         }
+    }
+    let error = match answer {
+        Err(error) if lacks_call_back(&error) => error,
+        answer => return answer,
     };
 
     let port = node.advertise.port();
