@@ -74,7 +74,9 @@ fn control(cluster: &mut Cluster, site: &Site, traffic: &mut Traffic) -> Result<
 /// Flushes the rules of hosts without an engine, half of the times without the daemons. `has_encryption`: the kernel has
 /// WireGuard.
 pub(crate) fn flush(times: usize, interfaces: Interfaces, has_encryption: bool) -> Result<()> {
-    let acts = both_ways(&[Act::FlushOften(times / 2), Act::ReloadNftables, Act::ReloadOwnTable]);
+    let mut acts = both_ways(&[Act::FlushOften(times / 2), Act::ReloadNftables, Act::ReloadOwnTable]);
+    acts.push((Act::ReloadWithNat, Daemons::Stopped));
+
     Site::run((Engine::Attach, interfaces), has_encryption, None, |cluster, site| judge(cluster, site, &acts))
 }
 
@@ -144,6 +146,8 @@ pub(crate) fn act_with_docker(interfaces: Interfaces, has_encryption: bool) -> R
     let others = [Act::RestartEngine, Act::ConnectNetwork, Act::FillDisk];
     let mut acts = both_ways(&[&FLUSH_AND_RELOAD[..], &firewalls, &others].concat());
     acts.extend([(Act::ReloadOwnTable, Daemons::Stopped), (Act::RestartContainers, Daemons::Running)]);
+    // This act comes last, because connection tracking keeps the translation of a stream that has passed.
+    acts.push((Act::ReloadWithNat, Daemons::Stopped));
 
     Site::run((Engine::Docker, interfaces), has_encryption, None, |cluster, site| judge(cluster, site, &acts))
 }
@@ -171,7 +175,7 @@ fn no_guard_opens_at_any_act_with_podman_and_one_interface_before_release() -> R
 fn act_with_podman(interfaces: Interfaces) -> Result<()> {
     let others = [Act::RestartEngine, Act::ConnectNetwork, Act::ReloadNetworks];
     let mut acts = both_ways(&[&FLUSH_AND_RELOAD[..], &others].concat());
-    acts.push((Act::RestartContainers, Daemons::Running));
+    acts.extend([(Act::RestartContainers, Daemons::Running), (Act::ReloadWithNat, Daemons::Stopped)]);
 
     Site::run((Engine::Podman, interfaces), false, None, |cluster, site| judge(cluster, site, &acts))
 }

@@ -17,6 +17,13 @@ table inet filter {
     chain forward { type filter hook forward priority filter; }
     chain output { type filter hook output priority filter; }
 }";
+/// An addition to that file, by which the containers keep their way out.
+const OWN_NAT: &str = "
+table inet own_nat
+delete table inet own_nat
+table inet own_nat {
+    chain leaving { type nat hook postrouting priority srcnat; ip saddr 172.16.0.0/12 oifname ens33 masquerade; }
+}";
 const FLUSH_IPTABLES: &str =
     "for it in iptables ip6tables; do for table in raw mangle nat filter; do $it -t $table -F; done; done";
 const RELOAD_IPTABLES: &str = "for it in iptables ip6tables; do $it-save >/tmp/rules; $it-restore </tmp/rules; done";
@@ -37,7 +44,9 @@ pub(super) enum Act {
     /// A number of flushes. Without the daemons, a saved copy of the rules is loaded between two flushes.
     FlushOften(usize),
     ReloadNftables,
-    /// The reload of a file that replaces only its own table, as docs/firewalls.md advises.
+    /// The reload of a file with a flush, and with NAT for the containers.
+    ReloadWithNat,
+    /// The reload of a file with NAT that replaces only its own tables, as docs/firewalls.md advises.
     ReloadOwnTable,
     FlushIptables,
     ReloadIptables,
@@ -65,7 +74,7 @@ pub(super) enum Daemons {
 
 impl Act {
     fn removes_all_rules(self) -> bool {
-        matches!(self, Self::FlushNftables | Self::FlushOften(_) | Self::ReloadNftables)
+        matches!(self, Self::FlushNftables | Self::FlushOften(_) | Self::ReloadNftables | Self::ReloadWithNat)
     }
 
     fn removes_rules_of_docker(self) -> bool {
@@ -76,6 +85,7 @@ impl Act {
     pub(super) fn opens(self, gap: Gap) -> bool {
         match gap {
             Gap::Netfilter => self.removes_all_rules(),
+            Gap::ForeignNat => self == Self::ReloadWithNat,
             // A starting engine writes its rules anew.
             Gap::Docker => self.removes_rules_of_docker() || self == Self::RestartEngine,
         }
@@ -124,8 +134,10 @@ impl Administrator {
             Act::FlushNftables => nft(cluster, "flush ruleset"),
             Act::FlushOften(times) => flush_often(cluster, traffic, times, daemons),
             Act::ReloadNftables => nft(cluster, NFTABLES_CONF),
+            Act::ReloadWithNat => nft(cluster, &[NFTABLES_CONF, OWN_NAT].concat()),
             Act::ReloadOwnTable => {
-                nft(cluster, &NFTABLES_CONF.replace("flush ruleset", "table inet filter\ndelete table inet filter"))
+                let filter = NFTABLES_CONF.replace("flush ruleset", "table inet filter\ndelete table inet filter");
+                nft(cluster, &(filter + OWN_NAT))
             }
             Act::FlushIptables => HOSTS.into_iter().try_for_each(|host| shell(cluster, host, FLUSH_IPTABLES)),
             Act::ReloadIptables => HOSTS.into_iter().try_for_each(|host| shell(cluster, host, RELOAD_IPTABLES)),
@@ -250,6 +262,7 @@ impl fmt::Display for Act {
             Self::FlushOften(times) => return write!(f, "{times} times nft flush ruleset"),
             Self::FlushNftables => "nft flush ruleset",
             Self::ReloadNftables => "reload of nftables",
+            Self::ReloadWithNat => "reload of nftables with NAT",
             Self::ReloadOwnTable => "reload of nftables without a flush",
             Self::FlushIptables => "iptables -F",
             Self::ReloadIptables => "iptables-restore",

@@ -212,6 +212,10 @@ impl Streams<'_> {
         let open = |name| with_gap(Guard::Senders, Gap::Netfilter, name);
         // The backstop is not on Docker's bridge.
         let on_gateway = |name| if self.site.engine == Engine::Docker { open(name) } else { closed(name) };
+        let through_nat = |name| match self.site.engine {
+            Engine::Docker => with_gap(Guard::Senders, Gap::ForeignNat, name),
+            Engine::Podman | Engine::Attach => closed(name),
+        };
 
         self.add_vxlan(closed("a stranger"), sender(stranger)?, UNKNOWN_MAC, target)?;
         self.add_vxlan(
@@ -227,7 +231,7 @@ impl Streams<'_> {
             (closed("a stranger with the MAC of a remote container"), sender(stranger)?),
             (closed("a process of this host"), sender(&self.host)?),
             (closed("a container of this host"), sender(&outsider)?),
-            (closed("a container of another node"), sender(&self.container(1, "client")?)?),
+            (through_nat("a container of another node"), sender(&self.container(1, "client")?)?),
             (open("a process of another node"), sender(&member.netns)?),
         ];
 

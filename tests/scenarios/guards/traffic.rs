@@ -43,6 +43,8 @@ pub(super) enum Guard {
 pub(super) enum Gap {
     /// Only the host's tables tell the packet from an allowed packet.
     Netfilter,
+    /// NAT gives the packet a node's address on a bridge that is not Pontoon's.
+    ForeignNat,
     /// Docker's own rules isolate the containers on Docker's bridge.
     Docker,
 }
