@@ -44,6 +44,8 @@ engines() {
   keep engines/sid unstable "$(date +%Y-%m)"
   if is_there micromamba; then
     keep engines/compose conda_program docker-compose 5.5.1
+    # The command of the unstable suite fills a large table at each start, and so takes three times as long.
+    keep engines/docker conda_program docker-cli 28.3.1 docker
   else
     say "Compose 5 needs micromamba: the tests use the Compose of Debian's unstable suite"
   fi

@@ -26,12 +26,12 @@ crate() {
   rm -rf "$1.root"
 }
 
-# A program from conda-forge that needs no library of its own: `conda_program PATH NAME VERSION`.
+# A program from conda-forge that needs no library of its own: `conda_program PATH PACKAGE VERSION [PROGRAM]`.
 conda_program() {
   is_there micromamba || die "$2 $3 comes from conda-forge: install micromamba, and try again"
   say "fetching $2 $3 into ${1%/*}, once"
   micromamba create --quiet --yes --prefix "$1.root" --override-channels --channel conda-forge --no-deps "$2=$3" >/dev/null
-  cp "$(find "$1.root" -type f -name "$2" -print -quit)" "$1"
+  cp "$(find "$1.root" -type f -executable -name "${4:-$2}" -print -quit)" "$1"
   rm -rf "$1.root"
 }
 

@@ -42,7 +42,8 @@ const CONTAINERD: &str = "/run/docker/containerd/containerd.pid";
 pub const IMAGE: &str = "pontoon-test";
 
 /// Script that mounts a root file system for the engine of a Debian release, and stays in this root. `$1` is the
-/// release's root folder, which stays unchanged. `$2` is a folder for the mounts, and `$3` is the lab's folder.
+/// release's root folder, which stays unchanged. `$2` is a folder for the mounts, and `$3` is the lab's folder. The optional
+/// `$4` takes the place of the release's command `docker`.
 ///
 /// The script uses a mount namespace instead of chroot: with chroot, `docker exec` would see the machine's own files.
 /// The new root shares the mounts in `/run` with the host.
@@ -56,6 +57,7 @@ for shared in /proc /sys /dev /run; do mount --rbind "$shared" "$2/root$shared";
 cp --remove-destination /run/lab/resolv.conf "$2/root/etc"
 mkdir -p "$2/root$3" "$2/root/old"
 mount --bind "$3" "$2/root$3"
+[ -z "${4:-}" ] || mount --bind "$4" "$2/root/usr/bin/docker"
 cd "$2/root"
 pivot_root . old
 mount --make-rprivate /old
@@ -319,6 +321,12 @@ pub(super) fn mount_root(lab: &Lab, namespaces: Namespaces, root: &Path, dir: &P
     let mut enter = namespaces.command("unshare");
     enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
     enter.arg(root).arg(dir.join("mounts")).arg(lab.dir());
+
+    // tests/setup.sh has the reason. A machine without micromamba lacks this command.
+    let quicker_command = setup_path("docker");
+    if root == setup_path("sid") && quicker_command.exists() {
+        enter.arg(quicker_command);
+    }
     Holder::start(enter).context("cannot make the root that the engine runs in")
 }
 
