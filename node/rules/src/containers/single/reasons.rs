@@ -66,7 +66,10 @@ impl WaitReason {
 
     /// Returns both cures as one text.
     pub fn cures(&self) -> String {
-        format!("{}; if this container has the right data, run {} on {}", self.cure, self.choice, self.node)
+        let Self { cure, node, choice, .. } = self;
+
+        // Both copies can have one name, and the reader can be on either host.
+        format!("{cure}; only if the waiting copy on {node} has the right data, run {choice} on {node}")
     }
 }
 

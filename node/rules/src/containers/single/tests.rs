@@ -627,7 +627,7 @@ fn the_warning_after_a_boot_names_the_missing_answer_and_skips_a_dead_host() {
     assert_eq!(
         hosts.warnings(2),
         "container db on node2 waits (pontoon.single), because a host that may have taken over has not answered \
-         (db on node2 last served at 1970-01-01T00:00:00Z); start the other hosts and their pontoond; if this container has the right data, run pontoon choose db on node2"
+         (db on node2 last served at 1970-01-01T00:00:00Z); start the other hosts and their pontoond; only if the waiting copy on node2 has the right data, run pontoon choose db on node2"
     );
 }
 
