@@ -66,10 +66,13 @@ impl WaitReason {
 
     /// Returns both cures as one text.
     pub fn cures(&self) -> String {
-        let Self { cure, node, choice, .. } = self;
+        self.cure_or(&format!("run {} on {}", self.choice, self.node))
+    }
 
+    /// Returns the cure, and then the words for a choice with their condition.
+    pub(crate) fn cure_or(&self, choice: &str) -> String {
         // Both copies can have one name, and the reader can be on either host.
-        format!("{cure}; only if the waiting copy on {node} has the right data, run {choice} on {node}")
+        format!("{}; only if the waiting copy on {} has the right data, {choice}", self.cure, self.node)
     }
 }
 

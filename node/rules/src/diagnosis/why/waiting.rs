@@ -11,8 +11,7 @@ impl ClusterFacts<'_> {
     /// Returns the failure for a container that waits.
     pub(super) fn waits(&self, endpoint: &Endpoint) -> Option<WalkStep> {
         let reason = WaitReason::of(self.state, endpoint, self.names.dead)?;
-        let cure =
-            format!("{}; only if the waiting copy on {} has the right data, choose it", reason.cure, reason.node);
+        let cure = reason.cure_or("choose it");
 
         Some(WalkStep::failure(StepKind::Container, reason.evidence, cure).run(&reason.node, reason.choice))
     }
