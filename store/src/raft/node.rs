@@ -40,7 +40,7 @@ use crate::model::id::RaftId;
 use crate::model::log_index::LogIndex;
 use crate::model::rejection::Rejection;
 use crate::model::state::State;
-use crate::rt::{fs, spawn, spawn_blocking};
+use crate::rt::{fs, spawn, spawn_blocking, watch};
 
 /// Size of the log in bytes above which a member takes a snapshot early. Usual entries have some hundred bytes, and reach
 /// the limit of their number first.
@@ -69,6 +69,8 @@ pub(crate) struct RaftNode {
     pub(crate) cadence: Cadence,
     pub(crate) idle: Idle,
     signals: Arc<Signals>,
+    /// See [`Timers::role_changes`].
+    pub(super) role_changes: watch::Receiver<()>,
     rounds: Rounds,
     /// Writes that wait for their group. Each node limits the number of its open requests.
     writes: mpsc::UnboundedSender<group_commit::Write>,
@@ -127,8 +129,16 @@ impl RaftNode {
         let signals = Arc::new(Signals::new(settings.may_lead));
         let (timing, cadence, end) =
             (settings.timing, Cadence::new(settings.timing.heartbeat), CancellationToken::new());
-        let timers =
-            Timers { raft: raft.clone(), channels, timing, cadence, idle: idle.clone(), signals: Arc::clone(&signals) };
+        let (role_sender, role_changes) = watch::channel(());
+        let timers = Timers {
+            raft: raft.clone(),
+            channels,
+            timing,
+            cadence,
+            idle: idle.clone(),
+            signals: Arc::clone(&signals),
+            role_changes: role_sender,
+        };
         drop(spawn(end.clone().run_until_cancelled_owned(timers.run())));
         let (writes, queue) = mpsc::unbounded_channel();
         drop(spawn(group_commit::commit(raft.clone(), queue)));
@@ -144,6 +154,7 @@ impl RaftNode {
             cadence,
             idle,
             signals,
+            role_changes,
             _timers: end.drop_guard(),
         })
     }

@@ -101,10 +101,12 @@ impl RaftNode {
 
     /// Waits until the known leader meets a condition. Returns false if Raft ends before.
     pub(crate) async fn wait_leader(&self, is_so: impl Fn(Option<u64>) -> bool) -> bool {
-        // The full metrics change with each step of an entry, and would wake every pending write of a leader each time.
-        let mut metrics = self.raft.server_metrics();
+        // The metrics change with each message of the leader, and would wake every pending write each time.
+        let mut role_changes = self.role_changes.clone();
+        let metrics = self.raft.server_metrics();
+
         while !is_so(metrics.borrow_watched().current_leader) {
-            if metrics.changed().await.is_err() {
+            if role_changes.changed().await.is_err() {
                 return false;
             }
         }

@@ -22,7 +22,7 @@ use super::settings::Timing;
 use super::state_machine::StateMachine;
 use super::types::Types;
 use crate::cadence::Cadence;
-use crate::rt::{now, sleep, sleep_until, timeout};
+use crate::rt::{now, sleep, sleep_until, timeout, watch};
 
 /// Time for the other voters to notice the loss of the leader, too.
 const FIRST_TURN: Duration = Duration::from_millis(10);
@@ -76,6 +76,8 @@ pub(super) struct Timers {
     pub(super) cadence: Cadence,
     pub(super) idle: Idle,
     pub(super) signals: Arc<Signals>,
+    /// Tells of each change of the vote, the role or the membership. The end of the task closes the channel.
+    pub(super) role_changes: watch::Sender<()>,
 }
 
 /// Returns whether vote, role and membership are the same. The metrics also change with each message of the leader.
@@ -90,6 +92,8 @@ impl Timers {
         let mut metrics = self.raft.server_metrics();
         loop {
             let server = metrics.borrow_and_update().clone();
+            self.role_changes.send_replace(());
+
             let changed = async {
                 while is_same_role(&server, &metrics.borrow_and_update()) {
                     metrics.changed().await.ok()?;

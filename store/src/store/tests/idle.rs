@@ -1,3 +1,5 @@
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use super::*;
 use crate::hello_member;
 
@@ -40,6 +42,36 @@ async fn the_followers_of_an_idle_leader_wait_one_heartbeat_longer() {
     let silence = heard[0].min(heard[1]).elapsed();
     assert!(silence >= timing.election_max + timing.heartbeat, "{silence:?}");
     followers[0].create("after").await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_entries_of_the_leader_wake_nobody_who_waits_for_another_leader() {
+    const WRITES: usize = 20;
+
+    let daemons = three().await;
+    let lead = leader(&daemons);
+    let store = daemons[(lead + 1) % 3].store();
+    let follower = store.jobs.role.in_raft().unwrap();
+    let looks = AtomicUsize::new(0);
+    let waiting = follower.raft.wait_leader(|_| {
+        looks.fetch_add(1, Ordering::Relaxed);
+        false
+    });
+
+    let writing = async {
+        for number in 0..WRITES {
+            daemons[lead].create(&format!("n{number}")).await.unwrap();
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = waiting => panic!("Raft has ended"),
+        () = writing => {}
+    }
+
+    // The end of the cluster's set-up can still change the membership.
+    let looks = looks.into_inner();
+    assert!(looks < WRITES / 2, "{looks}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
