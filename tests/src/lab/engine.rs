@@ -101,6 +101,13 @@ impl EngineKind {
         ensure!(has_engine, "{} has no dockerd: run `tests/setup.sh test` first", root.display());
         Ok(root)
     }
+
+    /// Returns a command `docker` that starts faster than the engine's own. A machine without micromamba has none.
+    fn quicker_command(self) -> Option<PathBuf> {
+        let is_of_unstable = self == Self::NEWEST && env::var_os(OTHER_ROOT).is_none();
+
+        Some(setup_path("docker")).filter(|command| is_of_unstable && command.exists())
+    }
 }
 
 /// Returns true in `make test-engines`.
@@ -149,14 +156,14 @@ impl Engine {
         let dir = lab.dir().join(format!("engine-{}", host.name));
         fs::create_dir(&dir).with_context(|| format!("cannot make {}", dir.display()))?;
         fs::write(dir.join("daemon.json"), "{}")?;
-        let root = mount_root(lab, namespaces, &kind.root()?, &dir)?;
+        let root = mount_root(lab, namespaces, &kind.root()?, &dir, kind.quicker_command())?;
         let docker = Docker { namespaces, dir, client: Client::InRootOf(root.pid()) };
         Ok(Self { docker, kind, root_holder: root, args: Vec::new(), process: None, has_image: false })
     }
 
     /// Prepares the start on a host that had a power cut. The engine keeps its data folder.
     pub(super) fn move_to(&mut self, lab: &Lab, namespaces: Namespaces) -> Result<()> {
-        self.root_holder = mount_root(lab, namespaces, &self.kind.root()?, &self.dir)?;
+        self.root_holder = mount_root(lab, namespaces, &self.kind.root()?, &self.dir, self.kind.quicker_command())?;
         self.docker = Docker { namespaces, dir: self.dir.clone(), client: Client::InRootOf(self.root_holder.pid()) };
         Ok(())
     }
@@ -316,17 +323,17 @@ impl Drop for Engine {
     }
 }
 
-/// Mounts a root file system on a host. `dir` is a folder in the lab for the mounts.
-pub(super) fn mount_root(lab: &Lab, namespaces: Namespaces, root: &Path, dir: &Path) -> Result<Holder> {
+/// Mounts a root file system on a host. `dir` is a folder in the lab for the mounts. `command` takes the place of `docker`.
+pub(super) fn mount_root(
+    lab: &Lab,
+    namespaces: Namespaces,
+    root: &Path,
+    dir: &Path,
+    command: Option<PathBuf>,
+) -> Result<Holder> {
     let mut enter = namespaces.command("unshare");
     enter.args(["--mount", "--propagation", "unchanged", "--", "sh", "-c", ROOT, "sh"]);
-    enter.arg(root).arg(dir.join("mounts")).arg(lab.dir());
-
-    // tests/setup.sh has the reason. A machine without micromamba lacks this command.
-    let quicker_command = setup_path("docker");
-    if root == setup_path("sid") && quicker_command.exists() {
-        enter.arg(quicker_command);
-    }
+    enter.arg(root).arg(dir.join("mounts")).arg(lab.dir()).args(command);
     Holder::start(enter).context("cannot make the root that the engine runs in")
 }
 

@@ -34,7 +34,7 @@ impl Programs {
         ensure!(root.exists(), "{} is not there: run `tests/setup.sh slow` first", root.display());
 
         let namespaces = host.ensure_namespaces()?;
-        let root = mount_root(lab, namespaces, &root, &lab.dir().join(format!("programs-{}", host.name)))?;
+        let root = mount_root(lab, namespaces, &root, &lab.dir().join(format!("programs-{}", host.name)), None)?;
         Ok(Self { namespaces, netns: host.netns.clone(), root })
     }
 
