@@ -3,10 +3,10 @@
 use std::fmt;
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, Programs};
+use pontoon_tests::lab::{Cluster, LAN_INTERFACE, Programs};
 use pontoon_tests::wait_for;
 
-use super::site::{Engine, HOSTS, SOON, Site, route_everything, shell};
+use super::site::{Engine, GATEWAYS, HOSTS, SOON, Site, route_everything, shell};
 use super::streams;
 use super::traffic::{Gap, Traffic};
 
@@ -16,13 +16,6 @@ table inet filter {
     chain input { type filter hook input priority filter; }
     chain forward { type filter hook forward priority filter; }
     chain output { type filter hook output priority filter; }
-}";
-/// An addition to that file, by which the containers keep their way out.
-const OWN_NAT: &str = "
-table inet own_nat
-delete table inet own_nat
-table inet own_nat {
-    chain leaving { type nat hook postrouting priority srcnat; ip saddr 172.16.0.0/12 oifname ens33 masquerade; }
 }";
 const FLUSH_IPTABLES: &str =
     "for it in iptables ip6tables; do for table in raw mangle nat filter; do $it -t $table -F; done; done";
@@ -134,10 +127,10 @@ impl Administrator {
             Act::FlushNftables => nft(cluster, "flush ruleset"),
             Act::FlushOften(times) => flush_often(cluster, traffic, times, daemons),
             Act::ReloadNftables => nft(cluster, NFTABLES_CONF),
-            Act::ReloadWithNat => nft(cluster, &[NFTABLES_CONF, OWN_NAT].concat()),
+            Act::ReloadWithNat => nft(cluster, &with_own_nat(NFTABLES_CONF)),
             Act::ReloadOwnTable => {
                 let filter = NFTABLES_CONF.replace("flush ruleset", "table inet filter\ndelete table inet filter");
-                nft(cluster, &(filter + OWN_NAT))
+                nft(cluster, &with_own_nat(&filter))
             }
             Act::FlushIptables => HOSTS.into_iter().try_for_each(|host| shell(cluster, host, FLUSH_IPTABLES)),
             Act::ReloadIptables => HOSTS.into_iter().try_for_each(|host| shell(cluster, host, RELOAD_IPTABLES)),
@@ -196,6 +189,21 @@ fn restore(cluster: &mut Cluster, site: &Site, traffic: &mut Traffic, act: Act) 
 fn replace_interfaces(cluster: &Cluster, site: &Site, traffic: &mut Traffic, line: &str) -> Result<()> {
     cluster.client(0).docker(line)?;
     traffic.replace(|| wait_for("the new interfaces", SOON, || streams::open(cluster, site)))
+}
+
+/// Returns a file of rules with one more table, by which the containers keep their way out.
+fn with_own_nat(file: &str) -> String {
+    format!(
+        "{file}
+table inet own_nat
+delete table inet own_nat
+table inet own_nat {{
+    chain leaving {{
+        type nat hook postrouting priority srcnat
+        ip saddr {GATEWAYS} oifname {LAN_INTERFACE} masquerade
+    }}
+}}"
+    )
 }
 
 /// Runs a script of nft on both hosts.
