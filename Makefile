@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-sim-short test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle resolvers application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
-  check bench test-long test-callers bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
+  check bench test-long test-safety test-callers bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -74,6 +74,11 @@ test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recip
 	@$(MAKE) --no-print-directory test-package-1
 	@tests/run.sh slow
 
+test-safety: ## CI's part of test-slow: guards, stored data, Docker's start, recipes, packages
+	@tests/setup.sh slow
+	@$(MAKE) --no-print-directory test-package-1
+	@tests/run.sh safety
+
 test-sim: ## Ten simulated clusters, and the search for the planted bugs
 	@tests/setup.sh unit
 	@$(CARGO) nextest run --locked --profile sim $(SIM) $(FILTER)
@@ -105,11 +110,12 @@ test-engines: ## The scenarios with Docker again, on the engines 20.10 and 26.1 
 	@tests/setup.sh slow
 	@PONTOON_OLDER_ENGINES=1 tests/run.sh engines
 
-test-long: ## The scenarios that are too long for CI, and the move from Docker's overlay with Consul
+test-long: ## The scenarios that are too long for CI, those with the earliest releases, and the move from Docker's overlay with Consul
 	@tests/setup.sh slow
 	@tests/setup.sh consul
 	@tests/setup.sh ansible
 	@tests/setup.sh nomad
+	@tests/setup.sh earliest
 	@$(MAKE) --no-print-directory test-package-1
 	@tests/run.sh long
 

@@ -52,6 +52,8 @@ export PONTOON_BUILT=1
 beside older_kernels
 beside newest_kernel_and_simulation
 
+once slow test-slow
+
 # CI repeats the same few seeds. `chaos` and `fuzz` draw their own, and a failure prints its seed or its input.
 PONTOON_SEED=$RANDOM once long test-long
 once engines test-engines

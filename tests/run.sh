@@ -1,15 +1,16 @@
 #!/usr/bin/env bash
 # Builds the tests as the present user, and runs groups of tests: `tests/run.sh GROUP…`. FILTER selects tests by a part of
-# their names. The groups do not overlap, except for the last three, and `slow` has every test that no other group has.
+# their names. The groups do not overlap, except for the last four, and `slow` has every test that no other group has.
 #
 #   group       make target    tests
 #   unit        unit           need no root and no cluster
 #   system      test           the rest of nextest's default filter (.config/nextest.toml)
 #   slow        test-slow      all others
-#   upgrade     test-upgrade   need the daemon of an earlier commit
+#   upgrade     test-upgrade   need the daemon of the last release
 #   long        test-long      have `before_release` in their names
 #   packages    test-packages  need further distributions
 #   clients     test-clients   need foreign clients
+#   safety      test-safety    CI's part of `slow`: guards, stored data, Docker's start, and what the manual tells users to type
 #   engines     test-engines   the scenarios with Docker that also work with the older engines
 #   fuzz        fuzz           the random calls to the plugin; tests/fuzz/run.sh runs the fuzz targets
 #   timed       bench          the modules that call `bench_bound`
@@ -25,7 +26,7 @@ clusters='binary(scenarios) | binary(kernel) | (package(pontoon-store) & test(/^
 declare -A groups=(
   [unit]="default() - ($clusters)"
   [system]="default() & ($clusters)"
-  [upgrade]='binary(scenarios) & test(old_daemon)'
+  [upgrade]='binary(scenarios) & test(old_daemon) - test(before_release)'
   [long]='binary(scenarios) & test(before_release)'
   [packages]='binary(scenarios) & test(/on_debian_12|with_dnf/)'
   [clients]='binary(scenarios) & test(/^(clients|page::browser)::/)'
@@ -34,6 +35,9 @@ declare -A groups=(
 emulated='(binary(scenarios) | binary(kernel)) & test(/^(kernels|tunnels)::/)'
 groups[slow]="not (default() | (${groups[upgrade]}) | (${groups[long]}) | (${groups[packages]}) | ($emulated))"
 groups[slow]+=" - (${groups[clients]})"
+guards='certificates|discovery::power|egress|guards|harm::(commands|firewall|labels)|policy|strangers'
+data='crash|disaster|docker::single|rewound|room'
+groups[safety]="(${groups[slow]}) & test(/^($guards|$data|harm::engine_start|docker::recipes|packages)::/)"
 groups[engines]="(${groups[system]} | (${groups[slow]})) & binary(scenarios) - test(/newest_engine|::recipes::/)"
 groups[engines]+=' & test(/^(activation|docker)::|::(engines|reboot)::/)'
 groups[engines]+=' | test(/^services::replacement::|^docker::(single::.*_has_booted|takeover::both_hosts_)/)'

@@ -85,8 +85,9 @@ case ${1:-} in
     ;;
   runtimes) packages "${scenarios[@]}"; older_engine; runtimes ;;
   nomad) keep engines/nomad conda_program nomad 1.11.3 ;;
+  old) old "${2:?needs a commit}" old ;;
   # 089c671 is the last commit with the first format of the data folder. c5b1424 has neither services nor a table.
-  old) old "${2:?needs a commit}" old; old 089c671 089c671; old c5b1424 c5b1424 ;;
+  earliest) old 089c671 089c671; old c5b1424 c5b1424 ;;
   released) released "${2:?needs a commit}" ;;
   distributions) packages "${scenarios[@]}" "${packaging[@]}"; older_engine; keep engines/dnf suite trixie docker-cli,dnf; nfpm; nextest ;;
   # The engine of Debian 11 can use Consul. The engine of Debian 12 is built without that store.

@@ -64,7 +64,7 @@ fn containers_start_beside_an_old_daemon_and_lose_nothing_at_its_upgrade() -> Re
 }
 
 #[test]
-fn containers_start_beside_an_old_daemon_without_a_table_and_lose_nothing_at_its_upgrade() -> Result<()> {
+fn containers_start_beside_an_old_daemon_without_a_table_and_lose_nothing_before_release() -> Result<()> {
     start_beside(WITHOUT_TABLE)
 }
 

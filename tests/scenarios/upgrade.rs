@@ -1,6 +1,7 @@
 //! Old and new daemons in one cluster, and new daemons with the files of old daemons.
 //!
-//! `make test-upgrade` builds the old daemons, and runs the tests with `old_daemon` in their names. `make test` runs the
+//! `make test-upgrade` builds the last release, and runs the tests with `old_daemon` in their names. Each further release
+//! takes minutes to build, so `make test-long` has the tests with [`WITHOUT_TABLE`] and [`OLDEST`]. `make test` runs the
 //! test with recorded files.
 
 use std::fs;
@@ -107,7 +108,7 @@ fn old_daemons_and_new_ones_join_each_other() -> Result<()> {
 }
 
 #[test]
-fn old_daemons_of_a_lower_feature_level_prevent_newer_features() -> Result<()> {
+fn old_daemons_of_a_lower_feature_level_prevent_newer_features_before_release() -> Result<()> {
     join_each_other(OLDEST, |cluster| {
         cluster.cli(1).refuses("network set n --encrypted on", "FEATURE_LEVEL", &["h1"])?;
         for option in ["--encrypted", "--ipv6 --ipv4=false", "--description x", "--multicast"] {
@@ -165,7 +166,7 @@ fn join_each_other(old: &'static str, check: fn(&Cluster) -> Result<()>) -> Resu
 }
 
 #[test]
-fn an_old_daemon_refuses_the_folder_after_an_upgrade() -> Result<()> {
+fn an_old_daemon_refuses_the_folder_after_an_upgrade_before_release() -> Result<()> {
     refuses_the_folder(Some(OLDEST), OLDEST, "this pontoond knows 1")
 }
 

@@ -35,15 +35,18 @@ conda_program() {
   rm -rf "$1.root"
 }
 
-# The programs of an earlier commit of Pontoon, without optimisation, so that the build is short.
+# The programs of an earlier commit of Pontoon, without optimisation and without jemalloc, so that the build is short.
 old_programs() {
   local tree=$1.tree built=$target/old-build
   say "building the programs of commit ${2::7} into ${1%/*}, once (some minutes)"
   mkdir "$1" "$tree"
   # The commits share their compiled dependencies. With new times on the files, cargo builds each commit's own crates.
   git -C "$root" archive "$2" | tar -x --touch -C "$tree"
+  # An option of cargo cannot undo a profile that optimises a library by name.
+  sed -i '/^\[profile\./,/^$/d' "$tree/Cargo.toml"
   (cd "$tree" && CARGO_INCREMENTAL=0 cargo build --locked --quiet --target-dir "$built" --package pontoon-node --package pontoon-cli \
-    --config 'profile.dev.package."*".opt-level=0' --config profile.dev.debug=false --config 'profile.dev.strip="symbols"')
+    --no-default-features --config 'profile.dev.package."*".codegen-units=1' --config profile.dev.debug=false \
+    --config profile.dev.debug-assertions=false --config 'profile.dev.strip="symbols"')
   mv "$built"/debug/{pontoond,pontoon} "$1"
   rm -rf "$tree"
 }

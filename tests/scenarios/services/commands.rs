@@ -9,7 +9,7 @@ use super::traffic::Protocol;
 use super::{BOTH_PORTS, Member, PUBLISHED, SOON, create, declared, from_outside, has_no_link, items, mentions, shows};
 use crate::admins::let_in;
 use crate::metrics::{LISTEN, scrape, serving};
-use crate::upgrade::{daemons, restore};
+use crate::upgrade::{WITHOUT_TABLE, daemons, restore};
 use crate::watch::Watcher;
 
 /// Commands that must fail, each with the reason and with a word of the message.
@@ -178,8 +178,8 @@ fn the_older_label_wins_and_a_command_wins_over_labels() -> Result<()> {
 }
 
 #[test]
-fn an_old_daemon_prevents_services_until_its_upgrade() -> Result<()> {
-    run_with(daemons(2, "pontoond-c5b1424"), |cluster| {
+fn an_old_daemon_prevents_services_until_its_upgrade_before_release() -> Result<()> {
+    run_with(daemons(2, WITHOUT_TABLE), |cluster| {
         cluster.daemon(1).term()?;
         cluster.daemon(1).options_mut().program = None;
         cluster.daemon(1).up()?;

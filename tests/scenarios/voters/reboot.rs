@@ -127,7 +127,7 @@ fn two_hosts_come_back_after_they_have_shut_down_together_or_in_turn() -> Result
 
 /// The old daemon does not know of the shutdown, and prefers the promoted node as the voter.
 #[test]
-fn an_old_daemon_takes_over_the_only_vote_until_the_promoted_node_is_back() -> Result<()> {
+fn an_old_daemon_takes_over_the_only_vote_until_the_promoted_node_is_back_before_release() -> Result<()> {
     run_with(hosts(2), |cluster| {
         cluster.daemon(1).term()?;
         std::fs::remove_dir_all(cluster.daemon(1).data_dir())?;
