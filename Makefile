@@ -70,14 +70,11 @@ test-package-%: build
 	@BIN=$(DEBUG) OUT=$(TARGET)/test-packages/$* RELEASE=$* LEVEL=1 packaging/build.sh >/dev/null
 
 test-slow: ## The long scenarios: churn, crashes, voters, packages, demos, recipes
-	@tests/setup.sh slow
-	@$(MAKE) --no-print-directory test-package-1
-	@tests/run.sh slow
-
 test-safety: ## CI's part of test-slow: guards, stored data, Docker's start, recipes, packages
+test-slow test-safety:
 	@tests/setup.sh slow
 	@$(MAKE) --no-print-directory test-package-1
-	@tests/run.sh safety
+	@tests/run.sh $(@:test-%=%)
 
 test-sim: ## Ten simulated clusters, and the search for the planted bugs
 	@tests/setup.sh unit
