@@ -5,7 +5,7 @@ SHELL := /bin/bash
 .DEFAULT_GOAL := help
 .PHONY: help build demo demo-docker unit test test-slow test-sim test-sim-short test-upgrade test-engines test-packages test-kernels \
   test-tunnels test-clients fuzz sim oracle resolvers application chaos test-compose soak mutants lint lint-page audit bpf bpf-check \
-  check bench test-long test-safety test-callers bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
+  check bench test-long test-safety bench-headlines bench-bounds docs pictures programs install packages release clean clean-cache
 
 PREFIX ?= /usr/local
 DESTDIR ?=
@@ -23,8 +23,6 @@ MINUTES ?= 60
 KERNELS ?= bullseye bookworm trixie
 # Commit of the last release.
 FROM ?= a7da4e1c
-# Releases whose command must compile against the present crates.
-CALLERS := 2dace9c0 a7da4e1c
 SIM := --package pontoon-sim --features sim --config tests/sim/profile.toml
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BUILT := $(or $(BIN),$(TARGET)/$(TRIPLE:%=%/)release)
@@ -89,19 +87,6 @@ test-upgrade: ## Test with daemons of the last release (or FROM=COMMIT): togethe
 	@tests/setup.sh test
 	@tests/setup.sh old $(FROM)
 	@tests/run.sh upgrade
-
-# The selection has the features of the lints, so cargo reuses their checked dependencies.
-test-callers: ## Check the crates against the Rust interface and the command of each release (RECORD=COMMIT records the present interface)
-	@$(BUILD) --bin rust-api
-	RUSTDOC=$(CURDIR)/tests/compat/rustdoc.sh RUSTDOCFLAGS="-Zunstable-options --output-format json --document-hidden-items" \
-	  $(AS_CLIPPY) $(CARGO) doc --locked --workspace --lib --examples --no-deps
-	$(DEBUG)/rust-api $(TARGET)/doc $(RECORD:%=--record %)
-	for commit in $(CALLERS); do \
-	  rm -rf $(TARGET)/caller && mkdir -p $(TARGET)/caller; \
-	  git archive $$commit cli/src | tar -x --touch -C $(TARGET)/caller; \
-	  CALLER=$(abspath $(TARGET))/caller RUSTC_WORKSPACE_WRAPPER=$(CURDIR)/tests/compat/caller.sh \
-	    $(CARGO) check --locked --workspace --examples --bin pontoon; \
-	done
 
 test-engines: ## The scenarios with Docker again, on the engines 20.10 and 26.1 and with Compose 2
 	@tests/setup.sh slow

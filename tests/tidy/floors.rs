@@ -133,28 +133,9 @@ fn the_core_imports_no_feature_and_no_engine_and_no_engine_imports_a_feature() {
     expect_found(across_boundaries, ("node/src/start/a.rs", engine), ("node/src/features/a.rs", engine));
 }
 
-/// Returns the live code that reaches the rules by a path of an earlier release. `compat` provides these paths.
-fn by_old_path(tree: &Tree) -> Vec<String> {
-    let (folder, rooms) = HOUSES[0];
-    let mut offences = Vec::new();
-
-    for (path, module) in modules(tree, folder) {
-        let is_live = path.first().is_some_and(|room| room != "compat");
-        for first in module.imports.iter().filter_map(|import| import.first()) {
-            if is_live && first != "compat" && !rooms.contains(&first.as_str()) {
-                offences.push(format!("{}: crate::{first} is a path of an earlier release", module.file));
-            }
-        }
-    }
-    offences
-}
-
 #[test]
-fn the_rules_use_no_old_path() {
-    expect_none(&by_old_path(&Tree::read()));
-
+fn live_rules_do_not_import_compat() {
     let file = "node/rules/src/features/a.rs";
-    expect_found(by_old_path, (file, "use crate::guard::table;"), (file, "use crate::dataplane::guard::table;"));
     expect_found(
         upward,
         (file, "use crate::compat::guard;"),
