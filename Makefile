@@ -22,7 +22,7 @@ ROUNDS ?= 30
 MINUTES ?= 60
 KERNELS ?= bullseye bookworm trixie
 # Commit of the last release.
-FROM ?= a7da4e1c
+FROM ?= 6fdff3a2
 SIM := --package pontoon-sim --features sim --config tests/sim/profile.toml
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 BUILT := $(or $(BIN),$(TARGET)/$(TRIPLE:%=%/)release)

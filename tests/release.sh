@@ -60,7 +60,7 @@ once engines test-engines
 once packages test-packages
 once compose test-compose
 # CI upgrades from the last release only. That release comes last, because its programs stay linked.
-for release in 089c671 c5b1424 7469cc8 2dace9c0 a7da4e1c; do
+for release in 089c671 c5b1424 7469cc8 2dace9c0 a7da4e1c 6fdff3a2; do
   once "rolling-$release" test-upgrade FROM="$release" FILTER=old_daemons_are_replaced
   once "starts-$release" test-upgrade FROM="$release" FILTER=start_beside_an_old_daemon_and
 done

@@ -86,7 +86,7 @@ pub(crate) const JOURNAL: &str = "journal";
 
 /// Version of the data folder's format. A newer format is refused. Each release needs a new number: an older daemon would
 /// ignore the fields that it does not know, and would open a guard, such as an encrypted network or egress rules.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 
 /// Ids and role of this daemon in a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

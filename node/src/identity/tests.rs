@@ -156,16 +156,16 @@ fn a_folder_in_use_is_refused() {
 fn a_newer_format_is_refused_before_anything_else_is_read() {
     let dir = tempfile::tempdir().unwrap();
     drop(DataDir::open(dir.path()).unwrap());
-    fs::write(dir.path().join("identity.json"), r#"{"format": 6, "something": "new"}"#).unwrap();
+    fs::write(dir.path().join("identity.json"), r#"{"format": 7, "something": "new"}"#).unwrap();
     let error = DataDir::open(dir.path()).unwrap_err();
-    assert!(error.to_string().contains("has format 6, but this pontoond supports only format 5"), "{error}");
+    assert!(error.to_string().contains("has format 7, but this pontoond supports only format 6"), "{error}");
 }
 
 /// A daemon with the same format opens the folder, and ignores all that its feature level lacks.
 #[test]
 fn the_feature_level_rises_only_with_the_format() {
     /// Feature level of each format from 5 on. Add a line for a new format, and change none.
-    const LEVELS: [(u32, u32); 1] = [(5, 19)];
+    const LEVELS: [(u32, u32); 2] = [(5, 19), (6, 19)];
 
     assert!(LEVELS.is_sorted_by(|earlier, later| earlier.0 < later.0), "a format has two levels");
     assert_eq!(LEVELS.last(), Some(&(FORMAT, FEATURE_LEVEL)), "a new feature level needs a new FORMAT");
