@@ -126,8 +126,13 @@ impl<'a> Backend<'a> {
         selector.matches(self.name, self.aliases, self.labels)
     }
 
-    /// Returns whether a service selects the container. Labels do not make a job of `compose run` a backend.
+    /// Returns whether a service selects the container. Labels do not make a job of `compose run` a backend, and
+    /// nothing makes a hook a backend.
     pub(crate) fn serves(&self, service: &VirtualService) -> bool {
+        if compose::is_hook(self.labels) {
+            return false;
+        }
+
         let is_job = compose::is_job(self.aliases, self.labels);
         service.selector.matches(self.name, self.aliases, if is_job { &NO_LABELS } else { self.labels })
     }

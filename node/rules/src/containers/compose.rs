@@ -12,8 +12,8 @@ pub(crate) const PROJECT: &str = "com.docker.compose.project";
 pub const SERVICE: &str = "com.docker.compose.service";
 /// Marks a container of `compose run`.
 pub(crate) const ONE_OFF: &str = "com.docker.compose.oneoff";
-/// Marks the container of a hook, such as `pre_start`. Compose 5.5 gives it the aliases of its service, but no labels of
-/// the file.
+/// Marks the container of a hook, such as `pre_start`. It has the aliases of its service, and since Compose 5.6 also
+/// the service's labels.
 pub(crate) const HOOK: &str = "com.docker.compose.hook";
 
 /// Returns the Compose project of a container or a network.
@@ -67,9 +67,14 @@ pub(crate) fn is_one_off(labels: &Labels) -> bool {
     labels.get(ONE_OFF).is_some_and(|value| value == "True")
 }
 
-/// Returns whether a container is a one-off that no client is meant to reach. `compose run --use-aliases` gives the
-/// container the name of its service.
+/// Returns whether a container runs a hook of its service.
+pub(crate) fn is_hook(labels: &Labels) -> bool {
+    labels.contains_key(HOOK)
+}
+
+/// Returns whether no client is meant to reach a container: a hook, or a one-off without the name of its service.
+/// `compose run --use-aliases` gives a one-off that name.
 pub(crate) fn is_job(aliases: &[String], labels: &Labels) -> bool {
     let is_alias = |name: &String| aliases.iter().any(|alias| alias.eq_ignore_ascii_case(name));
-    is_one_off(labels) && !labels.get(SERVICE).is_some_and(is_alias)
+    is_hook(labels) || (is_one_off(labels) && !labels.get(SERVICE).is_some_and(is_alias))
 }

@@ -58,7 +58,7 @@ pub fn has_own_labels(details: &Details) -> bool {
     details.endpoints().map(|endpoint| &endpoint.container.labels).any(|labels| {
         !labels.inherited.is_empty()
             || ContainerLabels::concern_pontoon(&labels.effective)
-            || [DATA_LABEL, SWALLOWED_LABEL].iter().any(|key| labels.effective.contains_key(*key))
+            || [DATA_LABEL, SWALLOWED_LABEL, compose::HOOK].iter().any(|key| labels.effective.contains_key(*key))
     })
 }
 
@@ -167,7 +167,7 @@ fn used_keys(state: &State) -> BTreeMap<NetworkId, BTreeSet<String>> {
     // A job of Compose can end before the engine reports its labels, and a suggested rule must select its service.
     let has_rules = |network: &&Network| network.is_policed() || network.egress_mode() != PolicyMode::Off;
     for network in state.networks.values().filter(has_rules) {
-        used.entry(network.id).or_default().extend([compose::ONE_OFF, compose::HOOK].map(str::to_owned));
+        used.entry(network.id).or_default().insert(compose::ONE_OFF.to_owned());
     }
 
     // Replicas have the same label, and the set lets that label be parsed once.
@@ -202,7 +202,9 @@ fn needed_labels(all: &Labels, used_keys: Option<&BTreeSet<String>>) -> Labels {
         copy_label(all, &mut needed, compose::ONE_OFF);
         copy_label(all, &mut needed, compose::SERVICE);
     }
-    if needed.contains_key(compose::HOOK) {
+    // A hook has the aliases of its service, so its mark counts also without any other label.
+    if compose::is_hook(all) {
+        copy_label(all, &mut needed, compose::HOOK);
         copy_label(all, &mut needed, compose::SERVICE);
     }
     needed

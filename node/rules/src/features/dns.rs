@@ -34,7 +34,7 @@ use crate::containers::facts::ContainerFacts;
 use crate::containers::former::{self, Successors};
 use crate::containers::labels::keys::SERVICE_LABEL;
 use crate::containers::seen::Links;
-use crate::containers::single;
+use crate::containers::{compose, single};
 use crate::features::discovery::ids::container_id;
 
 /// Returns the domain in which an exposed host finds the names of a network.
@@ -324,7 +324,7 @@ impl<'a> Directory<'a> {
     ///
     /// - The first network with this name belongs to another driver, and lacks the family. Docker's resolver before
     ///   version 28 would answer from a later network.
-    /// - All containers with this name wait for a rival. Docker's resolver knows those of its own host.
+    /// - All containers with this name wait for a rival, or are hooks. Docker's resolver knows those of its own host.
     pub fn is_without(&self, name: &str, family: Family) -> bool {
         match self.search(name) {
             Some(Found { source: Source::Engine { families, .. }, .. }) => !families.contains(&family),
@@ -394,7 +394,18 @@ impl<'a> Directory<'a> {
         };
 
         let found = in_order(named(self.state, network, name).filter(|endpoint| self.runs(endpoint)));
-        (!found.is_empty()).then(|| self.without_waiting(found))
+        (!found.is_empty()).then(|| self.without_waiting(self.without_hooks(found, name)))
+    }
+
+    /// Leaves out the hooks of Compose that have a name only as an alias. A hook finds itself if no other container has the
+    /// name, so that it can bind its host name.
+    fn without_hooks(&self, found: Vec<&'a Endpoint>, name: &str) -> Vec<&'a Endpoint> {
+        let is_own_name = |endpoint: &Endpoint| endpoint.name.eq_ignore_ascii_case(name) || is_id(name);
+        let (mut hooks, others): (Vec<_>, Vec<_>) =
+            found.into_iter().partition(|found| is_hook(self.state, found) && !is_own_name(found));
+
+        hooks.retain(|endpoint| self.client.contains(&endpoint.id));
+        if others.is_empty() { hooks } else { others }
     }
 
     /// Leaves out the containers that wait for a rival. A waiting client finds only itself, so that it can bind its name.
@@ -529,6 +540,11 @@ impl<'a> Directory<'a> {
         let holder = || self.holder(address).or_else(|| self.successor(address));
         address.is_ipv6() && holder().is_some_and(|(endpoint, _)| endpoint.ipv6_off)
     }
+}
+
+/// Returns whether an endpoint's container runs a hook of Compose.
+fn is_hook(state: &State, endpoint: &Endpoint) -> bool {
+    state.workload(endpoint).is_some_and(|workload| compose::is_hook(&workload.labels))
 }
 
 /// Returns the endpoints with a name, an alias or an id on a network. An endpoint can occur twice.

@@ -118,11 +118,11 @@ impl Identity {
         }
     }
 
-    /// Returns the value of a container's label with rules, or else an empty text. `None`: no file can give this end a
-    /// label.
+    /// Returns the value of a container's label with rules, or else an empty text. `None`: a label in a file may not
+    /// reach this end. A hook gets the labels of its service only since Compose 5.6.
     pub(super) fn rules_label(&self, kind: RuleKind) -> Option<&str> {
         match self {
-            Self::Container(.., labels) if !labels.contains_key(compose::HOOK) => {
+            Self::Container(.., labels) if !compose::is_hook(labels) => {
                 Some(labels.get(kind.rules_label()).map_or("", String::as_str))
             }
             _ => None,
@@ -145,7 +145,7 @@ fn lasting_term(name: &str, aliases: &[String], labels: &Labels) -> Option<Strin
     if let Some(alias) = others().filter(|alias| name.contains(alias.as_str())).max_by_key(|alias| alias.len()) {
         return Some(by_name(alias));
     }
-    if !is_generated(name) && !labels.contains_key(compose::HOOK) {
+    if !is_generated(name) && !compose::is_hook(labels) {
         return Some(by_name(name));
     }
 

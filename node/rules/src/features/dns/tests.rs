@@ -1,9 +1,15 @@
 //! Tests of the names with the details of the local containers.
 
+use pontoon_model::id::ServiceId;
+use pontoon_model::level::FEATURE_LEVEL;
+use pontoon_model::selector::{Selector, Term};
 use pontoon_model::workload::Workload;
 
 use super::*;
+use crate::containers::facts::RunningContainer;
+use crate::containers::labels::values::ContainerLabels;
 use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer, SeenNetwork};
+use crate::containers::workloads::workload_of;
 use crate::engine::detail_changes;
 use crate::tests::{ME, endpoint, network, state};
 
@@ -288,4 +294,49 @@ fn a_container_of_cni_has_its_derived_id_as_a_name() {
 
     let id = short_id(db).unwrap();
     assert_eq!(world.answer(&id), [4]);
+}
+
+/// Returns the service `front`, which selects the containers with a name.
+fn service_of(network: NetworkId, name: &str) -> VirtualService {
+    VirtualService {
+        id: ServiceId(1),
+        network,
+        selector: Selector([Term::Name(name.into())].into_iter().collect()),
+        name: "front".into(),
+        addresses: Vec::new(),
+        sticky: false,
+        declared: false,
+        published: Vec::new(),
+        drained: Vec::new(),
+        created: State::default().clock,
+        former_addresses: Vec::new(),
+    }
+}
+
+#[test]
+fn a_hook_of_compose_is_neither_an_answer_nor_a_backend_for_its_service() {
+    let mut world = World::new();
+    world.state.cluster.as_mut().unwrap().feature_level = FEATURE_LEVEL;
+
+    let hook = world.state.endpoints.get_mut(&EndpointId(4)).unwrap();
+    hook.name = "shop-db-pre_start-0".to_owned();
+    hook.aliases = vec!["db".to_owned(), "only".to_owned()];
+    let hook = hook.clone();
+
+    let effective = [(compose::HOOK, "pre_start"), (compose::SERVICE, "db")].map(|(key, is)| (key.into(), is.into()));
+    let labels = ContainerLabels { effective: effective.into(), inherited: Vec::new() };
+    let container = RunningContainer { id: "db-id".to_owned(), labels: labels.into(), ..RunningContainer::default() };
+    let workload = workload_of(&world.state, &hook, &container);
+    assert!(compose::is_job(&hook.aliases, &workload.labels));
+    world.state.workloads.insert((hook.network, hook.id), workload);
+    world.state.reindex();
+
+    assert_eq!(world.answer("db"), [3]);
+    assert_eq!(world.answer("shop-db-pre_start-0"), [4]);
+    assert!(world.look(&world.details(), |directory| directory.is_without("only", Family::V4)));
+
+    let service = service_of(hook.network, "db");
+    let facts = ContainerFacts::default();
+    let backends = Candidates::of(&world.state, hook.network, &facts, &BTreeSet::new()).backends(&service);
+    assert_eq!(Vec::from_iter(backends.iter().map(|backend| backend.endpoint.id.0)), [3]);
 }

@@ -109,7 +109,7 @@ mod tests {
     use crate::containers::compose;
 
     #[test]
-    fn no_file_can_give_a_label_to_the_container_of_a_hook() {
+    fn no_label_is_suggested_for_the_container_of_a_hook() {
         let hook = Identity::Container("job".into(), Vec::new(), [(compose::HOOK.into(), "pre_start".into())].into());
 
         assert_eq!(hook.rules_label(RuleKind::Egress), None);
