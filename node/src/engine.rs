@@ -14,6 +14,7 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use pontoon_rules::containers::inventory::Inventory;
 use pontoon_rules::containers::seen::Observation;
+use pontoon_rules::features::dns::StoredNetwork;
 use pontoon_store::model::object::{HostRoute, Labels};
 use pontoon_store::model::state::State;
 use pontoon_store::rt::{Instant, timeout, watch};
@@ -78,6 +79,13 @@ pub(crate) trait EngineFiles: Debug + Send + Sync {
 
     /// Returns the container's addresses on the network with this name.
     fn addresses(&self, container: &str, network: &str) -> Vec<IpAddr>;
+
+    /// Returns the container's settings on each of its networks; `None` if unreadable.
+    fn networks(&self, container: &str) -> Option<Vec<StoredNetwork>>;
+
+    /// Returns whether a container in any state has a name on a network; `None` if unreadable. `network` is a name or the
+    /// beginning of an id.
+    fn has_name(&self, network: &str, name: &str) -> Option<bool>;
 
     /// Returns the option `gw-priority` of each network, by the network's name or id; `None` if unreadable.
     fn gateway_priorities(&self, container: &str) -> Option<BTreeMap<String, i64>>;

@@ -15,6 +15,7 @@ use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
 use pontoon_rules::containers::seen::{Inspected, Links, SeenAttachment, SeenContainer, SeenNetwork};
 use pontoon_rules::containers::volumes::may_have_data;
 use pontoon_rules::engine::is_name;
+use pontoon_rules::features::dns::StoredNetwork;
 use pontoon_store::model::container::{Health, HealthAndPorts};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::{Endpoint, EngineSpec, Family, Labels, WrittenSubnet};
@@ -601,6 +602,13 @@ pub(super) fn aliases_of(container: &str, mut aliases: Vec<String>) -> Vec<Strin
     // With more aliases, the cluster would reject the report of the container.
     aliases.truncate(Endpoint::MAX_ALIASES);
     aliases
+}
+
+impl EndpointSettings {
+    /// Returns the settings that decide about the container's DNS answers. `name` is that of the network.
+    pub(super) fn for_names(&self, name: String) -> StoredNetwork {
+        StoredNetwork { name, priority: self.gw_priority, links: links_of(&self.links) }
+    }
 }
 
 /// Returns the links of a container. A link is `NAME:ALIAS`, `NAME` or `/NAME:/ASKER/ALIAS`.

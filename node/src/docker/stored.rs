@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use ipnet::IpNet;
 use memchr::memmem;
+use pontoon_rules::features::dns::StoredNetwork;
 use pontoon_store::model::object::Labels;
 use serde::Deserialize;
 use serde_json::Value;
@@ -82,6 +83,18 @@ impl StoredContainer {
         self.mount_points.values().filter(|mount| mount.has_data()).map(path).collect()
     }
 
+    /// Returns whether the container has a name or an alias on a network, which is a name or the beginning of an id.
+    fn is_called(&self, network: &str, name: &str) -> bool {
+        let mut keys = self.network_settings.networks.iter().filter_map(|(key, settings)| {
+            let has_id = settings.as_ref().is_some_and(|settings| settings.network_id.starts_with(network));
+            (key == network || has_id).then_some(key)
+        });
+        let Some(key) = keys.next() else { return false };
+
+        self.name.trim_start_matches('/').eq_ignore_ascii_case(name)
+            || self.aliases([key, key]).iter().any(|alias| alias.eq_ignore_ascii_case(name))
+    }
+
     /// Returns whether the container starts on a network. The user may have given the beginning of the network's id.
     pub(super) fn is_on(&self, name: &str, id: &str) -> bool {
         self.network_settings.networks.keys().any(|key| key == name || id.starts_with(key))
@@ -140,6 +153,23 @@ impl EngineFiles for StoredEngine {
         let stored = self.container_file(container, "config.v2.json").unwrap_or_default();
         let settings = &stored["NetworkSettings"]["Networks"][network];
         ["IPAddress", "GlobalIPv6Address"].iter().filter_map(|key| settings[key].as_str()?.parse().ok()).collect()
+    }
+
+    fn networks(&self, container: &str) -> Option<Vec<StoredNetwork>> {
+        let stored = StoredContainer::deserialize(self.container_file(container, "config.v2.json")?).ok()?;
+        let networks = stored.network_settings.networks.into_iter();
+        Some(networks.map(|(key, settings)| settings.unwrap_or_default().for_names(key)).collect())
+    }
+
+    fn has_name(&self, network: &str, name: &str) -> Option<bool> {
+        let search = |folder: PathBuf| {
+            let ids = fs::read_dir(folder.join("containers")).ok()?.flatten().map(|entry| entry.file_name());
+            // A container without a file is being created or removed.
+            let mut containers = ids.filter_map(|id| container_with_id(&folder, id.to_str()?));
+            Some(containers.any(|container| container.is_called(network, name)))
+        };
+        let known_folder = self.facts.root.lock().clone();
+        known_folder.and_then(search).or_else(|| search(folder_of(self.process())?))
     }
 
     fn gateway_priorities(&self, container: &str) -> Option<BTreeMap<String, i64>> {

@@ -7,10 +7,7 @@ use crate::containers::details::{ContainerDetails, DetailChanges, Details, Endpo
 use crate::containers::facts::RunningContainer;
 use crate::containers::labels::limits;
 use crate::containers::seen::{Inspected, NetworkKind, Observation, SeenAttachment, SeenContainer};
-use crate::features::dns::Rank;
-
-/// Docker's default network. Docker's resolver has no names there.
-const DEFAULT_BRIDGE: &str = "bridge";
+use crate::features::dns::{DEFAULT_BRIDGE, Rank};
 
 /// Returns the changes that bring `details` up to the observation `now`. Containers that are the same in the previous
 /// observation `before` need no new details, unless the networks have changed.

@@ -9,6 +9,7 @@ pub mod restricted;
 #[cfg(test)]
 mod tests;
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::sync::LazyLock;
@@ -42,6 +43,9 @@ pub fn domain(network: &Network) -> String {
     let plain = |c: char| if c.is_ascii_alphanumeric() || "._".contains(c) { c.to_ascii_lowercase() } else { '-' };
     format!("{}.pontoon.internal", network.name.chars().map(plain).collect::<String>())
 }
+
+/// Docker's default network. Docker's resolver has no names there.
+pub(crate) const DEFAULT_BRIDGE: &str = "bridge";
 
 /// Minimum length of a container id that serves as a name, in digits. Engines show ids with this length.
 const SHORTEST_ID: usize = 12;
@@ -127,6 +131,30 @@ impl<'a> OwnFacts<'a> {
 }
 
 static NO_LINKS: Links = Links::new();
+
+/// A container's settings on one network, from Docker's files. They exist before Docker reports the container.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct StoredNetwork {
+    /// Name of the network. Before the first start, it can be the id that the user has given.
+    pub name: String,
+    /// Value of the option `gw-priority`.
+    pub priority: i64,
+    /// Links of the container.
+    pub links: Links,
+}
+
+impl StoredNetwork {
+    /// Returns the name of the container that a queried name means on this network.
+    pub fn target_of<'a>(&'a self, name: &'a str) -> &'a str {
+        self.links.get(name).map_or(name, String::as_str)
+    }
+}
+
+/// Returns the networks of a client whose names only Docker's resolver has.
+pub fn engine_networks(state: &State, client: &BTreeSet<EndpointId>, stored: &[StoredNetwork]) -> Vec<StoredNetwork> {
+    let is_of_cluster = |name: &str| client.iter().filter_map(|id| network_of(state, *id)).any(|own| own.name == name);
+    stored.iter().filter(|network| network.name != DEFAULT_BRIDGE && !is_of_cluster(&network.name)).cloned().collect()
+}
 
 /// Source of the names on a network.
 #[derive(Debug, Clone, Copy)]
@@ -271,6 +299,17 @@ impl<'a> Directory<'a> {
 
         let scopes = endpoints.iter().filter_map(|endpoint| self.scope_of(endpoint, details)).collect();
         Self { scopes, ..self }
+    }
+
+    /// Adds the links and the order of the client's networks in the cluster, for a client that the details lack.
+    pub fn with_stored(mut self, stored: &'a [StoredNetwork]) -> Self {
+        let settings_of = |name: &str| stored.iter().find(|network| network.name == name);
+
+        for scope in &mut self.scopes {
+            scope.links = settings_of(scope.name).map_or(&NO_LINKS, |network| &network.links);
+        }
+        self.scopes.sort_by_key(|scope| Reverse(settings_of(scope.name).map_or(0, |network| network.priority)));
+        self
     }
 
     /// Returns a network of the client. `None`: the network has no names, or the client has left the network.
@@ -483,11 +522,6 @@ impl<'a> Directory<'a> {
             names.into_iter().flatten().flat_map(move |name| named(self.state, network.id, name))
         };
         in_order(self.networks.iter().copied().flat_map(on_network))
-    }
-
-    /// Returns whether a container with this name waits for a rival.
-    pub fn has_waiting(&self, name: &str) -> bool {
-        self.ever_called(name).into_iter().any(|endpoint| single::waits(self.state, endpoint))
     }
 
     /// Returns the running container at an address, and the container's network.

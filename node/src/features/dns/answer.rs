@@ -18,8 +18,6 @@ use super::counts::AnswerKind;
 /// Time to live of a response, in seconds. A released address is not leased again for at least this time, so a cached
 /// name never leads to another container.
 pub(crate) const TTL: u32 = 5;
-/// Time to live of the records for Docker's own names, in seconds (moby: `respTTL`).
-const DOCKER_TTL: u32 = 600;
 /// Length of a DNS header, in bytes (RFC 1035, section 4.1.1).
 pub(super) const HEADER_BYTES: usize = 12;
 /// Maximum length of a UDP response that every client accepts, in bytes (RFC 1035, section 2.3.4).
@@ -247,19 +245,6 @@ fn find_addresses(
         [family] if directory.is_without(name, *family) => Some(Vec::new()),
         _ => None,
     }
-}
-
-/// Builds the query that asks Docker's resolver for the addresses of a query's name.
-pub(super) fn for_addresses(query: &Query) -> Option<Vec<u8>> {
-    let mut message = Message::new(rand::random(), MessageType::Query, OpCode::Query);
-    message.add_query(hickory_proto::op::Query::query(query.message.queries[0].name().clone(), RecordType::A));
-    message.to_vec().ok()
-}
-
-/// Returns whether Docker's resolver has answered from its own names. A forwarded answer has another time to live.
-pub(super) fn is_of_engine(response: &[u8]) -> bool {
-    let Ok(message) = Message::from_vec(response) else { return false };
-    !message.answers.is_empty() && message.answers.iter().all(|record| record.ttl == DOCKER_TTL)
 }
 
 /// Builds the response with these records.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use hickory_proto::rr::RData;
 use parking_lot::RwLock;
 use pontoon_rules::dataplane::object::Scope;
-use pontoon_rules::features::dns::{Directory, awaits_name, is_known};
+use pontoon_rules::features::dns::{Directory, StoredNetwork, awaits_name, is_known};
 use pontoon_rules::features::egress::rights::Rights;
 use pontoon_store::model::id::{EndpointId, ServiceId};
 use pontoon_store::model::object::Endpoint;
@@ -52,8 +52,6 @@ pub(super) struct NameLookup {
     pub(super) service: Option<QueriedService>,
     /// True if the engine has reported the container with its present endpoints.
     pub(super) is_client_known: bool,
-    /// True if a container with the name waits for a rival. Docker's resolver would answer with that container.
-    pub(super) has_waiting: bool,
 }
 
 /// Service that a container asks for.
@@ -141,16 +139,25 @@ impl Lookups {
 
     /// Looks up a query in the present state, for the container with these endpoints.
     pub(super) fn look_up(&self, query: &Query, endpoints: &BTreeSet<EndpointId>) -> NameLookup {
+        self.look_up_with(query, endpoints, &[])
+    }
+
+    /// As [`Self::look_up`]. `stored` counts until the engine has reported the container.
+    pub(super) fn look_up_with(
+        &self,
+        query: &Query,
+        endpoints: &BTreeSet<EndpointId>,
+        stored: &[StoredNetwork],
+    ) -> NameLookup {
         let services = self.member.container_facts();
         let details = self.member.local_endpoints.details();
 
         with_facts(&self.member, |own, ended| {
             let state = self.member.view();
             let is_client_known = is_known(&state, &details, endpoints);
-            let mut directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
-            if is_client_known {
-                directory = directory.with_details(&details);
-            }
+            let directory = Directory::of_container(&state, endpoints, ended).with(own).with_services(&services);
+            let directory =
+                if is_client_known { directory.with_details(&details) } else { directory.with_stored(stored) };
 
             let service = match query.name().and_then(|name| directory.service(name)) {
                 // `tasks.NAME` gives the addresses of the backends, which need no translation.
@@ -162,8 +169,7 @@ impl Lookups {
                 _ => None,
             };
 
-            let has_waiting = !is_client_known && query.name().is_some_and(|name| directory.has_waiting(name));
-            NameLookup { records: find(query, &directory, &self.round_robin), service, is_client_known, has_waiting }
+            NameLookup { records: find(query, &directory, &self.round_robin), service, is_client_known }
         })
     }
 }

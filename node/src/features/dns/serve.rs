@@ -6,34 +6,28 @@ use std::net::{SocketAddr, SocketAddrV4};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use pontoon_rules::features::dns::{Directory, aliases, is_known};
+use pontoon_rules::features::dns::{Directory, StoredNetwork, aliases, engine_networks, is_known};
 use pontoon_rules::features::egress::rights::Rights;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::policy::PolicyMode;
 use tokio::net::{TcpListener, TcpSocket, TcpStream, UdpSocket};
 use tokio::task::spawn_blocking;
-use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout, timeout_at};
+use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::answer::{
-    Query, Reaction, Transport, answer, answer_addresses, failure, for_addresses, is_of_engine, read, server_failure,
-};
+use super::answer::{Query, Reaction, Transport, answer, answer_addresses, failure, read, server_failure};
 use super::counts::{AnswerKind, Counts};
 use super::forwarder::{Forwarder, NotForwarded, PendingQuery, QUERY_TIMEOUT};
-use super::lookup::{ClientEndpoints, Lookups};
+use super::lookup::{Lookups, NameLookup};
 use super::restricted::{OutsideNames, OutsideQuery};
 use super::server::{Connection, NameServer, Received, serve_tcp, serve_udp};
 use super::transport::{IDLE_TIMEOUT, MAX_MESSAGE_BYTES, Relays, exchange};
 use super::{Dns, RETRY_DELAY, cookie};
+use crate::engine::EngineFiles;
 use crate::kernel::{Detour, Program, Redirection, ResolverAccess, answer_from_docker};
 use crate::member::Member;
 use crate::periodic::changed;
 
-/// Maximum time to wait for the networks and links of a container that has just started. The engine reports them within
-/// 100 ms, but only after its own start.
-const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
-/// Maximum time for Docker's resolver to answer from its own names. The answer takes less than a millisecond.
-const OWN_NAME_TIMEOUT: Duration = Duration::from_millis(200);
 /// Interval between the searches for forwarded queries that are older than [`QUERY_TIMEOUT`].
 const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -46,6 +40,9 @@ pub(super) struct ServedContainer {
     detour: Option<io::Result<Detour>>,
     _tasks: [AbortOnDropHandle<()>; 2],
 }
+
+/// Error for a query whose answer depends on Docker's report of the client, which has not arrived.
+struct Unreported;
 
 /// Shared state of the listeners of one container.
 struct ContainerDns {
@@ -110,37 +107,100 @@ impl ServedContainer {
 
 impl ContainerDns {
     /// Returns the reaction to a message; `None` if the query must be forwarded.
-    async fn respond(&self, message: &[u8], transport: Transport) -> Option<Reaction> {
-        let _permit = self.lookups.permit.acquire().await.ok()?;
+    async fn respond(&self, message: &[u8], transport: Transport) -> Result<Option<Reaction>, Unreported> {
+        let _permit = self.lookups.permit.acquire().await;
         let mut query = match read(message) {
             Ok(query) => query,
-            Err(reaction) => return Some(reaction),
+            Err(reaction) => return Ok(Some(reaction)),
         };
 
         self.lookups.names.wait_recent().await;
-        let ClientEndpoints { ids: endpoints, changed: since } = self.lookups.endpoints();
+        let endpoints = self.lookups.endpoints().ids;
         self.lookups.wait_named(&query, &endpoints).await;
+
         let mut lookup = self.lookups.look_up(&query, &endpoints);
-
-        if !lookup.is_client_known
-            && let Some(name) = query.name()
-        {
-            // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
-            let has_network = || aliases(&self.lookups.member.view(), &endpoints, name).len() > endpoints.len();
-            if lookup.records.is_some() || !name.contains('.') || has_network() {
-                let _ = timeout_at(since + REPORT_TIMEOUT, self.wait_known(&endpoints)).await;
-                lookup = self.lookups.look_up(&query, &endpoints);
-            }
-
-            // The container may have links, or a network of its own with the name.
-            let may_be_shadowed = !lookup.is_client_known && lookup.records.is_some() && lookup.service.is_none();
-            if may_be_shadowed && !lookup.has_waiting && self.engine_has(&query).await {
-                return None;
-            }
+        if !lookup.is_client_known {
+            lookup = self.look_up_with_files(&query, &endpoints, lookup).await?;
         }
 
-        let records = self.lookups.usable_records(lookup, &mut query, &endpoints).await?;
-        Some(answer(&query, transport, records))
+        let records = self.lookups.usable_records(lookup, &mut query, &endpoints).await;
+        Ok(records.map(|records| answer(&query, transport, records)))
+    }
+
+    /// Repeats a lookup with the links and the networks in Docker's files, for a client that Docker has not reported.
+    async fn look_up_with_files(
+        &self,
+        query: &Query,
+        endpoints: &BTreeSet<EndpointId>,
+        first: NameLookup,
+    ) -> Result<NameLookup, Unreported> {
+        let Some(name) = query.name() else { return Ok(first) };
+        let member = &self.lookups.member;
+
+        let Some((files, stored)) = self.stored_networks().await else {
+            // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
+            let has_network = aliases(&member.view(), endpoints, name).len() > endpoints.len();
+            let is_external = first.records.is_none() && name.contains('.') && !has_network;
+            return if is_external { Ok(first) } else { Err(Unreported) };
+        };
+
+        let lookup = self.lookups.look_up_with(query, endpoints, &stored);
+        let others = engine_networks(&member.view(), endpoints, &stored);
+        if lookup.is_client_known || lookup.records.is_none() || others.is_empty() {
+            return Ok(lookup);
+        }
+
+        // If another network has the name too, the order of all networks decides. The files lack that order.
+        let name = name.to_owned();
+        let lacks_name =
+            move |other: &StoredNetwork| files.has_name(&other.name, other.target_of(&name)) == Some(false);
+        let is_unique = spawn_blocking(move || others.iter().all(lacks_name)).await.unwrap_or(false);
+        if is_unique { Ok(lookup) } else { Err(Unreported) }
+    }
+
+    /// Returns Docker's files, and the client's networks in them; `None` if the files are unreadable.
+    async fn stored_networks(&self) -> Option<(Arc<dyn EngineFiles>, Vec<StoredNetwork>)> {
+        let files = self.lookups.names.engine_files()?;
+        let id =
+            self.lookups.with_endpoints(|_, own| own.iter().find(|own| own.is_identified())?.container_id.clone())?;
+
+        let reader = files.clone();
+        let mut stored = spawn_blocking(move || reader.networks(&id)).await.ok()??;
+
+        let view = self.lookups.member.view();
+        for network in &mut stored {
+            if let Some(known) = view.network_of_engine(self.lookups.member.node(), &network.name) {
+                network.name.clone_from(&known.name);
+            }
+        }
+        Some((files, stored))
+    }
+
+    /// Repeats [`Self::respond`] after Docker's report of the client. Without the report, the response is SERVFAIL.
+    async fn respond_after_report(&self, message: &[u8], transport: Transport) -> Option<Reaction> {
+        let _ = timeout(QUERY_TIMEOUT, self.wait_known(&self.lookups.endpoints().ids)).await;
+
+        let reaction = self.respond(message, transport).await;
+        reaction.unwrap_or_else(|Unreported| Some(server_failure(message, AnswerKind::Failed)))
+    }
+
+    /// Completes the result of [`Self::respond`], with all steps that can wait long. `None`: the query must be forwarded.
+    async fn complete(
+        &self,
+        first: Result<Option<Reaction>, Unreported>,
+        message: &[u8],
+        transport: Transport,
+    ) -> Option<Reaction> {
+        let reaction = match first {
+            Ok(reaction) => reaction,
+            Err(Unreported) => self.respond_after_report(message, transport).await,
+        };
+        if reaction.is_some() {
+            return reaction;
+        }
+
+        let rights = self.lookups.rights()?;
+        self.respond_restricted(message, transport, &rights).await
     }
 
     /// Returns the reaction to a query that the view does not answer, for a restricted container. `None`, only in an
@@ -208,18 +268,6 @@ impl ContainerDns {
         }
     }
 
-    /// Returns whether Docker's resolver has a container for the query's name.
-    async fn engine_has(&self, query: &Query) -> bool {
-        // Docker's resolver would forward a name that it lacks.
-        if self.lookups.rights().is_some() {
-            return false;
-        }
-
-        let Some(message) = for_addresses(query) else { return false };
-        let response = timeout(OWN_NAME_TIMEOUT, self.forward_by_tcp(&mut None, &message)).await;
-        matches!(response, Ok(Ok(response)) if is_of_engine(&response))
-    }
-
     /// Sends a response by UDP. A response that the kernel rejects is lost, like any datagram.
     fn send(&self, bytes: &[u8], to: SocketAddrV4, kind: AnswerKind, since: Instant) {
         let _ = answer_from_docker(&self.udp, bytes, to);
@@ -275,29 +323,24 @@ impl NameServer for ContainerDns {
     async fn serve_datagram(self: &Arc<Self>, received: Received<'_>, relays: &mut Relays) {
         let Received { message, client: SocketAddr::V4(from), since } = received else { return };
 
-        let reaction = self.respond(message, Transport::Udp).await;
-        if reaction.is_none()
-            && let Some(rights) = self.lookups.rights()
-        {
-            let own = self.clone();
-            let message = message.to_vec();
-            relays.spawn(&self.lookups.names.counts, async move {
-                own.react(own.respond_restricted(&message, Transport::Udp, &rights).await, &message, from, since);
-            });
-        } else {
-            self.react(reaction, message, from, since);
+        match self.respond(message, Transport::Udp).await {
+            Ok(reaction) if reaction.is_some() || self.lookups.rights().is_none() => {
+                self.react(reaction, message, from, since);
+            }
+            first => {
+                let own = self.clone();
+                let message = message.to_vec();
+                relays.spawn(&self.lookups.names.counts, async move {
+                    own.react(own.complete(first, &message, Transport::Udp).await, &message, from, since);
+                });
+            }
         }
     }
 
     async fn serve_message(&self, received: Received<'_>, connection: &mut Connection) -> io::Result<Reaction> {
         let message = received.message;
-        let mut reaction = self.respond(message, Transport::Tcp).await;
-        if reaction.is_none()
-            && let Some(rights) = self.lookups.rights()
-        {
-            reaction = self.respond_restricted(message, Transport::Tcp, &rights).await;
-        }
-        if let Some(reaction) = reaction {
+        let first = self.respond(message, Transport::Tcp).await;
+        if let Some(reaction) = self.complete(first, message, Transport::Tcp).await {
             return Ok(reaction);
         }
 

@@ -160,7 +160,6 @@ fn the_name_of_a_waiting_container_is_not_left_to_docker() {
         world.state.workloads.insert((workload.network, workload.endpoint), workload);
 
         world.look(&world.details(), |directory| {
-            assert_eq!(directory.has_waiting("db.net2"), waits);
             assert_eq!(directory.is_without("db.net2", Family::V4), waits);
         });
     }
@@ -294,6 +293,25 @@ fn a_container_of_cni_has_its_derived_id_as_a_name() {
 
     let id = short_id(db).unwrap();
     assert_eq!(world.answer(&id), [4]);
+}
+
+#[test]
+fn the_files_of_docker_give_the_links_and_the_order_before_its_report() {
+    let world = World::new();
+    let plain = |name: &str| StoredNetwork { name: name.to_owned(), ..StoredNetwork::default() };
+    let answer = |stored: &[StoredNetwork], name: &str| {
+        let ended = BTreeSet::new();
+        let directory = Directory::of_container(&world.state, &[1, 2].map(EndpointId).into(), &ended);
+        Vec::from_iter(directory.with_stored(stored).serving(name).iter().map(|endpoint| endpoint.id.0))
+    };
+
+    let linked = StoredNetwork { links: [("store".to_owned(), "db".to_owned())].into(), ..plain("net2") };
+    assert_eq!(answer(&[plain("net1"), plain("net2")], "db"), [3, 4]);
+    assert_eq!(answer(&[plain("net1"), StoredNetwork { priority: 1, ..plain("net2") }], "db"), [5]);
+    assert_eq!(answer(&[linked], "store"), [5]);
+
+    let all = ["bridge", "net1", "proxy"].map(plain);
+    assert_eq!(engine_networks(&world.state, &[EndpointId(1)].into(), &all), [plain("proxy")]);
 }
 
 /// Returns the service `front`, which selects the containers with a name.
