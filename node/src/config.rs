@@ -82,6 +82,10 @@ pub struct Arguments {
     #[arg(long, hide = true)]
     pub examine: bool,
 
+    /// Run as the standby resolver of the parent process, while this file has the own process id
+    #[arg(long, hide = true, value_name = "FILE")]
+    pub standby_resolver: Option<PathBuf>,
+
     /// Text of `--listen`, which may name a missing interface.
     #[arg(skip)]
     listen: Option<String>,

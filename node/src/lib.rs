@@ -53,6 +53,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+pub use features::dns::run_standby_resolver;
 use futures::future::BoxFuture;
 use futures::{FutureExt, TryFutureExt};
 use nix::sys::stat::{Mode, umask};

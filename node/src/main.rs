@@ -39,6 +39,10 @@ fn main() -> ExitCode {
 fn start() -> Result<(), String> {
     let arguments = Arguments::of_process();
     let Arguments { check_config, examine, .. } = arguments;
+    if let Some(pid_file) = &arguments.standby_resolver {
+        return pontoon_node::run_standby_resolver(pid_file)
+            .map_err(|error| format!("cannot run the standby resolver, which only pontoond may start: {error}"));
+    }
     if let Some(folder) = &arguments.units {
         return write_units(folder);
     }

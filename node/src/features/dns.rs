@@ -20,6 +20,7 @@
 //! - `own_servers`: warns if such a container wants another name server
 //! - `extra_hosts`: the option `--add-host` of such a container
 //! - `seals`: keeps the queries of such a container from Docker's resolver
+//! - `standby`: the child process that takes the queries while the daemon is down
 //! - `rounds`: lets the start of a container wait for its names
 //! - `cookie`: keeps a client from expecting a cookie in vain
 //! - `transport`: messages on UDP and TCP
@@ -43,6 +44,7 @@ mod seals;
 mod serve;
 mod server;
 pub(crate) mod servers;
+mod standby;
 mod transport;
 mod upstream;
 mod wanted;
@@ -50,7 +52,7 @@ mod wanted;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -78,12 +80,13 @@ use tracing::{debug, info, warn};
 
 pub(crate) use answer::TTL;
 pub(crate) use counts::Counts;
+pub use standby::process::run_standby_resolver;
 
 use crate::config::Config;
 use crate::engine::{EngineFacts, EngineFiles};
 use crate::error::{DaemonError, ErrorKind};
 use crate::features::egress::Egress;
-use crate::kernel::{KernelError, Program, Redirection, ResolverAccess, Seal};
+use crate::kernel::{DnsProcess, KernelError, Program, Redirection, ResolverAccess, Seal};
 use crate::member::feature::{Concern, Feature, Start};
 use crate::member::tasks::Tasks;
 use crate::member::{Member, RECOVERY_TIMEOUT};
@@ -131,6 +134,8 @@ pub(crate) struct Dns {
     own_servers: own_servers::OwnServers,
     /// Rounds of [`run`].
     rounds: Rounds,
+    /// File with the process id of the standby resolver.
+    standby_pid_file: PathBuf,
     /// Reasons why Docker's resolver is open despite enforced egress rules.
     unsealed: Mutex<BTreeMap<EndpointId, String>>,
 }
@@ -145,7 +150,10 @@ impl Feature for Dns {
         tasks.with_runtime(move |tasks| tasks.run_reporting("port-53", |task| caught::run(catcher, names, task)));
 
         let member = member.clone();
-        tasks.with_engine(move |tasks| tasks.run_reporting("names", |task| run(member, self, task)));
+        tasks.with_engine(move |tasks| {
+            tasks.spawn(standby::run(member.clone(), self.clone()));
+            tasks.run_reporting("names", |task| run(member, self, task));
+        });
     }
 
     /// Waits until the daemon gets the queries of a container of Docker, as far as its namespace exists. Fails if egress
@@ -193,6 +201,7 @@ impl Feature for Dns {
     }
 
     async fn leave(self: Arc<Self>) -> Vec<String> {
+        standby::dismiss(&self.standby_pid_file);
         if self.has_docker {
             give_back_unsealed();
             Seal::lift_others(std::iter::empty());
@@ -213,6 +222,7 @@ impl Dns {
             extra_hosts: extra_hosts::ExtraHosts::default(),
             own_servers: own_servers::OwnServers::default(),
             rounds: Rounds::default(),
+            standby_pid_file: standby::pid_file(config),
             unsealed: Mutex::default(),
         }
     }
@@ -304,10 +314,8 @@ async fn run(member: Arc<Member>, names: Arc<Dns>, task: Task) {
 
     let work =
         async { tokio::join!(names.keep_recent(&member), served.keep_up(task), extra_hosts::follow(&names, &member)) };
+    // The pinned programs stay, so queries wait for the next member or for the standby resolver.
     member.unless_stopped(work).await;
-
-    // Queries wait for the next member, which may be in another process.
-    served.renew();
 }
 
 /// Waits for changes of the state. The driver itself signals a start or a stop, so only a change of the networks with
@@ -362,7 +370,7 @@ fn spawn_check(namespaces: Vec<CheckedNamespace>) -> JoinHandle<Vec<String>> {
 
 /// Error for a container whose DNS queries the daemon cannot answer.
 #[derive(Debug, thiserror::Error)]
-#[error("{why}; in {netns} only the names of containers on this host and external names are answered")]
+#[error("{why}; the container in {netns} does not get the names of containers on other hosts")]
 struct Unserved {
     netns: String,
     why: String,
@@ -405,7 +413,7 @@ impl ServedContainers {
         let mut placements = member.local_endpoints.placements.subscribe();
         let mut confined = names.egress.confined.subscribe();
         let mut check = spawn_check(Vec::new());
-        let mut sweep_due = Some(Instant::now() + Program::HOLD);
+        let mut sweep_due = Some(Instant::now() + START_TIMEOUT);
         let mut only_retries = false;
 
         loop {
@@ -445,27 +453,17 @@ impl ServedContainers {
                 }
                 gone = &mut check => {
                     self.stop_serving(gone.unwrap_or_default());
-                    self.renew();
                     if self.checks.is_multiple_of(CHECKS_PER_REVIEW) {
                         self.review_all();
                     }
 
-                    // The programs that a previous daemon has left are past their deadline now.
+                    // A previous daemon can have left programs in containers that have no endpoint any more.
                     if sweep_due.take_if(|due| *due <= Instant::now()).is_some() {
-                        Program::unpin_others(self.containers.keys().map(Path::new));
+                        Program::unpin_others(self.wanted.paths().map(Path::new));
                     }
 
                     check = spawn_check(self.next_checked());
                 }
-            }
-        }
-    }
-
-    /// Postpones the deadline of each redirection program. After its deadline, a program leaves the queries to Docker.
-    fn renew(&mut self) {
-        for (netns, container) in &mut self.containers {
-            if let Err(error) = container.program.renew() {
-                warn!(netns, %error, "cannot renew the redirection of DNS queries");
             }
         }
     }
@@ -499,8 +497,8 @@ impl ServedContainers {
     fn stop_serving(&mut self, gone: Vec<String>) {
         for netns in gone {
             debug!(netns, "the socket of Docker's resolver is gone");
-            if let Some(container) = self.containers.remove(&netns) {
-                container.program.unpin();
+            // The pinned program stays, and keeps the queries from a restarted resolver.
+            if self.containers.remove(&netns).is_some() {
                 self.outdated.insert(netns);
             }
         }
@@ -529,9 +527,8 @@ impl ServedContainers {
         for netns in std::mem::take(&mut self.outdated) {
             let Some(endpoints) = self.wanted.endpoints_in(&netns) else {
                 self.missing.remove(&netns);
-                if let Some(unwanted) = self.containers.remove(&netns) {
-                    unwanted.program.unpin();
-                }
+                self.containers.remove(&netns);
+                Program::unpin(Path::new(&netns));
                 continue;
             };
 
@@ -610,7 +607,7 @@ impl ServedContainers {
 
 /// Starts the redirection in a namespace; `None` if the namespace or Docker's resolver does not exist yet.
 async fn begin_redirection(netns: String) -> Result<Option<Redirection>, KernelError> {
-    let begin = |path: &Path| Redirection::begin(path)?.map(Redirection::pinned).transpose();
+    let begin = |path: &Path| Redirection::begin(path, DnsProcess::Daemon)?.map(Redirection::pinned).transpose();
     Ok(in_namespace(netns, begin).await?.flatten())
 }
 

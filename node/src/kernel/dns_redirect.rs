@@ -6,7 +6,7 @@ mod program;
 
 use std::fs::{self, File};
 use std::io;
-use std::net::{Ipv4Addr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
+use std::net::{Ipv4Addr, SocketAddr, SocketAddrV4, TcpListener, TcpStream, UdpSocket};
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::path::{Path, PathBuf};
 
@@ -14,6 +14,7 @@ use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, ControlMessage, MsgFlags, SockFlag, SockType, SockaddrIn, bind, sendmsg, socket,
 };
+use pontoon_store::model::port::Protocol;
 use socket2::{Domain, Socket, Type};
 
 pub use program::Program;
@@ -21,7 +22,7 @@ pub(crate) use program::Seal;
 
 use super::error::KernelError;
 use super::netns::{self, run_in};
-use super::nft::dns_catch::Detour;
+use super::nft::dns_catch::{Detour, DnsProcess};
 use super::ports::{LOCAL_ADDRESS_COLUMN, STATE_COLUMN};
 
 /// Address of Docker's resolver in a container's namespace.
@@ -30,6 +31,8 @@ const DOCKER_RESOLVER: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 11);
 const FORWARDER_SOURCE: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 12);
 /// Address on which the daemon's sockets receive the redirected queries.
 const LISTENER_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 13);
+/// Address of the standby resolver's sockets. They have the same ports as those of the next daemon.
+const STANDBY_ADDRESS: Ipv4Addr = Ipv4Addr::new(127, 0, 0, 14);
 
 /// Ports of Docker's resolver in a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -67,9 +70,11 @@ impl Redirection {
     /// # Errors
     ///
     /// The namespace cannot be entered, or the kernel refuses the sockets or the program.
-    pub fn begin(path: &Path) -> Result<Option<Self>, KernelError> {
+    pub(crate) fn begin(path: &Path, process: DnsProcess) -> Result<Option<Self>, KernelError> {
+        let address = if process == DnsProcess::Daemon { LISTENER_ADDRESS } else { STANDBY_ADDRESS };
         let namespace = netns::open(path)?;
-        let sockets = run_in(&namespace, Sockets::open).flatten().map_err(failed("open sockets in", path))?;
+        let sockets =
+            run_in(&namespace, || Sockets::open(address)).flatten().map_err(failed("open sockets in", path))?;
         let Some(Sockets { ports, udp, tcp, forwarder }) = sockets else { return Ok(None) };
 
         let program =
@@ -114,6 +119,16 @@ impl ResolverAccess {
         Ok((opened??, SocketAddrV4::new(DOCKER_RESOLVER, self.ports.tcp)))
     }
 
+    /// Returns the address of Docker's resolver, with an unconnected socket that reaches the resolver.
+    pub(crate) fn upstream(&self, protocol: Protocol) -> io::Result<(Socket, SocketAddr)> {
+        let is_udp = protocol == Protocol::Udp;
+        let socket = self.socket(Domain::IPV4, if is_udp { Type::DGRAM } else { Type::STREAM })?;
+        socket.bind(&SocketAddrV4::new(FORWARDER_SOURCE, 0).into())?;
+
+        let port = if is_udp { self.ports.udp } else { self.ports.tcp };
+        Ok((socket, (DOCKER_RESOLVER, port).into()))
+    }
+
     /// Leads each datagram for Docker's resolver to the daemon's socket, until the result is dropped.
     pub(crate) fn detour(&self) -> io::Result<Detour> {
         netns::socket_in(&self.namespace, || Detour::create(DOCKER_RESOLVER, LISTENER_ADDRESS))
@@ -156,11 +171,11 @@ struct Sockets {
 
 impl Sockets {
     /// Opens the sockets in the calling thread's namespace. Returns `None` if Docker has no resolver there.
-    fn open() -> io::Result<Option<Self>> {
+    fn open(address: Ipv4Addr) -> io::Result<Option<Self>> {
         let Some(ports) = ports()? else { return Ok(None) };
 
-        let udp = UdpSocket::bind((LISTENER_ADDRESS, ports.udp))?;
-        let tcp = TcpListener::bind((LISTENER_ADDRESS, ports.tcp))?;
+        let udp = UdpSocket::bind((address, ports.udp))?;
+        let tcp = TcpListener::bind((address, ports.tcp))?;
         let forwarder = UdpSocket::bind((FORWARDER_SOURCE, 0))?;
         forwarder.connect((DOCKER_RESOLVER, ports.udp))?;
 

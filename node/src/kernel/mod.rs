@@ -80,9 +80,9 @@ pub(crate) use fast_path::card::CardSetting;
 pub use linux::Linux;
 pub(crate) use neighbour::macs_on_host;
 pub(crate) use neighbour_limits::NeighbourLimits;
-pub(crate) use netns::{boot_id, set_engine_process};
+pub(crate) use netns::{boot_id, engine_process, set_engine_process};
 pub use netns::{in_overlay, in_sandbox, sandbox};
-pub(crate) use nft::dns_catch::{CatchListener, Detour};
+pub(crate) use nft::dns_catch::{CatchListener, Detour, DnsProcess};
 pub use nft::{ClearPackets, clear_packets};
 pub(crate) use nft::{
     GuardReader, NatWatch, closed_inputs, filters, nft_crash, refuses_header_writes, table_use, trace, unanswered_flows,

@@ -43,6 +43,11 @@ pub(crate) fn set_engine_process(pid: i32) {
     ENGINE.store(pid, Ordering::Relaxed);
 }
 
+/// Returns the process of [`set_engine_process`].
+pub(crate) fn engine_process() -> i32 {
+    ENGINE.load(Ordering::Relaxed)
+}
+
 /// Opens the namespace that the engine sees at `path`.
 fn open_in_engine(path: &Path) -> Option<File> {
     // A link such as /var/run would lead back to the root of this process.

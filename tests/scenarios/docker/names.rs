@@ -6,16 +6,16 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
-use hickory_proto::op::ResponseCode;
+use hickory_proto::op::{Message, ResponseCode};
 use hickory_proto::rr::{RData, RecordType};
 use pontoon_tests::lab::dns::{ANSWERED, DnsClient, Resolver, question};
-use pontoon_tests::lab::{Cluster, DaemonOptions, IMAGE, Options, ROUTER, run_with};
+use pontoon_tests::lab::{Cluster, Daemon, DaemonOptions, IMAGE, Options, ROUTER, run_with};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
 
 use super::super::metrics::scrape;
 use super::restarts::{TWO, placed};
-use super::{CREATE, Compose, SOON, appears, on_engines, run_on};
+use super::{CREATE, Compose, NEWEST, SOON, appears, on_engines, run_on};
 
 /// Name server on the host itself, such as dnsmasq.
 const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
@@ -136,32 +136,110 @@ fn every_kind_of_resolver(cluster: &mut Cluster) -> Result<()> {
 
 #[test]
 fn names_go_on_when_the_daemon_is_killed() -> Result<()> {
-    on_engines(&TWO, |cluster| {
-        let lan = Resolver::start(cluster.router(), ROUTER.into())?;
+    on_engines(&TWO, |cluster| names_without_the_daemon(cluster, Daemon::kill9, Daemon::up))
+}
+
+#[test]
+fn names_go_on_when_the_daemon_is_stopped_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| names_without_the_daemon(cluster, |daemon| daemon.term().map(drop), Daemon::up))
+}
+
+#[test]
+fn names_go_on_when_the_daemon_hangs_before_release() -> Result<()> {
+    on_engines(&TWO, |cluster| names_without_the_daemon(cluster, |daemon| daemon.pause(), |daemon| daemon.resume()))
+}
+
+/// Each host has a replica of `web`, and a bridge with a foreign container that has the name of the other host's container.
+fn names_without_the_daemon(
+    cluster: &mut Cluster,
+    stop: fn(&mut Daemon) -> Result<()>,
+    start: fn(&mut Daemon) -> Result<()>,
+) -> Result<()> {
+    let lan = Resolver::start(cluster.router(), ROUTER.into())?;
+    cluster.cli(0).run("network create app --wait")?;
+    for host in [0, 1] {
+        cluster.engine(host).set_name_servers(&[ROUTER.into()])?;
+        run_on(cluster, host, "app", &format!("a{host}"), "--dns-search example.com")?;
+        run_on(cluster, host, "app", &format!("b{host}"), "--network-alias web")?;
+
+        cluster.engine(host).docker("network create local")?;
+        run_on(cluster, host, "local", "foreign", &format!("--network-alias a{} --network-alias b{host}", 1 - host))?;
+        cluster.engine(host).docker(&format!("network connect local a{host}"))?;
+    }
+
+    for host in [0, 1] {
+        let own = format!("b{host}");
+        let other = format!("a{}", 1 - host);
+        let there = address(cluster, 1 - host, "app", &other)?;
+        let beside = address(cluster, host, "app", &own)?;
+        let dns = dns_client(cluster, host, &format!("a{host}"))?;
+        resolves(&dns, &other, &[there], SOON)?;
+        resolves(&dns, &own, &[beside], SOON)?;
+
+        stop(cluster.daemon(host))?;
+        wait_for("the standby resolver", SOON * 2, || dns.addresses("foreign"))?;
+        for number in 0..200 {
+            resolves_outside(&dns, &format!("n{number}.example.com"), &lan)
+                .with_context(|| format!("after {number} names, without the daemon of h{}", host + 1))?;
+            ensure!(dns.addresses(&format!("{own}.app"))? == [beside], "{own} after {number} names");
+        }
+        ensure!(dns.addresses("foreign")? == [address(cluster, host, "local", "foreign")?]);
+        ensure!(dns_client(cluster, host, &own)?.addresses(&own)? == [beside]);
+        let found = dns.addresses(&own)?;
+        ensure!(found.iter().all(|address| *address == beside), "{own} is {found:?}");
+
+        // A stub resolver tries the search domain after the failure.
+        for name in ["web", &other, &format!("{other}.example.com")] {
+            for answer in [dns.query(name, RecordType::A)?, dns.query_by_tcp(name, RecordType::A)?] {
+                ensure!(answer.metadata.response_code == ResponseCode::ServFail, "{answer}");
+            }
+        }
+
+        start(cluster.daemon(host))?;
+        resolves(&dns, &other, &[there], SOON)?;
+        wait_for("the end of the standby resolver's sockets", SOON, || {
+            let open = cluster.engine(host).netns(&own)?.run("ss", &["-Hlntu"])?;
+            ensure!(!open.contains("127.0.0.14"), "{open}");
+            Ok(())
+        })?;
+    }
+    Ok(())
+}
+
+/// The daemon gets no report from Docker's API, as on a busy or booting host.
+#[test]
+fn the_first_answer_has_all_replicas_without_a_report_of_docker() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
         cluster.cli(0).run("network create app --wait")?;
+        let mut replicas = Vec::new();
         for host in [0, 1] {
-            cluster.engine(host).set_name_servers(&[ROUTER.into()])?;
-            for name in ["a", "b"] {
-                run_on(cluster, host, "app", &format!("{name}{host}"), "")?;
-            }
+            run_on(cluster, host, "app", "web", "--network-alias both")?;
+            replicas.push(address(cluster, host, "app", "web")?);
         }
-        for host in [0, 1] {
-            let (own, other) = (format!("b{host}"), format!("a{}", 1 - host));
-            let there = address(cluster, 1 - host, "app", &other)?;
-            let beside = address(cluster, host, "app", &own)?;
-            let dns = dns_client(cluster, host, &format!("a{host}"))?;
-            resolves(&dns, &other, &[there], SOON)?;
-            cluster.daemon(host).kill9()?;
-            wait_for("Docker to answer", SOON * 2, || dns.addresses(&own))?;
-            for number in 0..200 {
-                resolves_outside(&dns, &format!("n{number}.example.com"), &lan)
-                    .with_context(|| format!("after {number} names, with the daemon of h{} killed", host + 1))?;
-                ensure!(dns.addresses(&own)? == [beside], "{own} after {number} names");
-            }
-            ensure!(dns.addresses(&other)?.is_empty(), "who has told where {other} is?");
-            cluster.daemon(host).up()?;
-            resolves(&dns, &other, &[there], SOON)?;
+        replicas.sort();
+        cluster.engine(0).docker("network create local")?;
+        run_on(cluster, 0, "local", "foreign", "--network-alias both")?;
+        resolves(&dns_client(cluster, 0, "web")?, "web", &replicas, SOON)?;
+
+        let daemon = cluster.daemon(0);
+        daemon.term()?;
+        daemon.options_mut().args.extend(["--docker", "/run/silent.sock"].map(str::to_owned));
+        daemon.up()?;
+        cluster.wait_all_ready()?;
+
+        run_on(cluster, 0, "app", "client", "--link both:front --net local")?;
+        let dns = dns_client(cluster, 0, "client")?;
+        for name in ["web", "both.app", "front.app"] {
+            let mut found = dns.addresses(name)?;
+            found.sort();
+            ensure!(found == replicas, "{name} is {found:?}");
         }
+
+        // Only the report tells which network comes first. The waiting query holds up no other.
+        dns.send(&question("both", RecordType::A)?.to_vec()?)?;
+        dns.send(&question("foreign", RecordType::A)?.to_vec()?)?;
+        let first = Message::from_vec(&dns.receive()?)?;
+        ensure!(first.queries[0].name().to_ascii() == "foreign." && first.answers.len() == 1, "{first}");
         Ok(())
     })
 }
@@ -238,6 +316,10 @@ fn a_service_that_is_scaled_over_two_hosts() -> Result<()> {
             run_on(cluster, host, "my-overlay", &format!("client{host}"), "")?;
             compose.run(cluster, host, &["up", "-d", "--scale", scale])?;
         }
+        // A hook has the alias of its service, and is no replica.
+        run_on(cluster, 1, "my-overlay", "hook", "--network-alias web --label com.docker.compose.hook=pre_start")?;
+        resolves(&dns_client(cluster, 0, "client0")?, "hook", &[address(cluster, 1, "my-overlay", "hook")?], SOON)?;
+
         let mut addresses = Vec::new();
         for (host, container) in [(0, "shop-web-1"), (0, "shop-web-2"), (1, "shop-web-1")] {
             addresses.push(address(cluster, host, "my-overlay", container)?);

@@ -27,7 +27,7 @@ const PARALLEL: usize = 3;
 const RESIDENTS: RangeInclusive<u8> = 228..=235;
 /// Number of kills during starts.
 const KILLS: u8 = 16;
-/// Length of one outage. Docker's resolver takes over after 10 s, and a job waits 5 s before its next query.
+/// Length of one outage. The standby resolver takes over after 10 s, and a job waits 5 s before its next query.
 const LONG_OUTAGE: Duration = Duration::from_secs(17);
 
 /// A job's behaviour after its calls.

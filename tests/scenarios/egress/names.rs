@@ -203,7 +203,7 @@ fn stays_closed(cluster: &mut Cluster, host: usize) -> Result<()> {
     restart_engine(cluster, host)?;
     wait_for("names at the resolver's new ports", SOON, works)?;
 
-    // The refusal begins when an unrestricted container would get Docker's resolver back.
+    // The refusal begins when an unrestricted container would get the standby resolver.
     cluster.daemon(host).kill9()?;
     let refusal = [ErrorKind::ConnectionRefused];
     wait_for("the refusal", SOON, || fails_as(client.query(REFUSED_NAME, RecordType::A), &refusal))?;

@@ -169,6 +169,12 @@ fn started(cluster: &Cluster, name: &str, args: &str) -> Result<Container> {
     Ok(container)
 }
 
+fn has_no_table(container: &Container, name: &str) -> Result<()> {
+    let tables = container.netns.run("nft", &["list tables"])?;
+    ensure!(!tables.split_whitespace().any(|word| word == name), "{tables}");
+    Ok(())
+}
+
 fn has_no_catch(container: &Container) -> Result<()> {
     let netns = &container.netns;
     let objects = netns.ruleset()? + &netns.run("ip", &["rule"])? + &netns.run("ip", &["-6", "rule"])?;
@@ -250,7 +256,7 @@ fn an_internal_network_has_names_and_leaks_no_query_before_release() -> Result<(
 #[test]
 fn outside_names_outlast_the_daemon_and_own_names_return_before_release() -> Result<()> {
     with_db("", |cluster, db| {
-        NameServer::start(cluster.router(), LAN)?;
+        let server = NameServer::start(cluster.router(), LAN)?;
         // The table of a service keeps NAT and the tracked flows alive without the daemon.
         let web = started(cluster, "web", "pontoon.service=front")?;
         wait_for("the service", SOON, || {
@@ -268,13 +274,21 @@ fn outside_names_outlast_the_daemon_and_own_names_return_before_release() -> Res
         for is_killed in [true, false] {
             let daemon = cluster.daemon(1);
             if is_killed { daemon.kill9() } else { daemon.term().map(drop) }?;
-            stub.resolves(OUTSIDE_NAME, LAN)?;
-            stub.lacks("db")?;
+            wait_for("the standby resolver", SOON, || stub.resolves(OUTSIDE_NAME, LAN))?;
 
-            // docs/known-issues.md: the client tries again.
+            server.clients.lock().clear();
+            let own = Stub::new(&web, LAN)?;
+            for name in ["db", "front.dns.podman"] {
+                let answer = wait_for("the end of the hold", SOON, || own.by_udp(&question(name, RecordType::A)?))?;
+                ensure!(answer.metadata.response_code == ResponseCode::ServFail, "{answer}");
+            }
+            ensure!(server.clients.lock().is_empty(), "a container's name has left the host");
+            stub.resolves(OUTSIDE_NAME, LAN)?;
+
             daemon.up()?;
             wait_for("the names", SOON, || stub.resolves("db", db[0]))?;
             stub.resolves(OUTSIDE_NAME, LAN)?;
+            wait_for("the end of the standby resolver", SOON, || has_no_table(&web, "pontoon_names_standby"))?;
         }
         Ok(())
     })
@@ -418,7 +432,7 @@ fn a_refused_catch_starts_the_container_and_shows_in_the_status_before_release()
     })
 }
 
-/// The kernel refuses an owner for an existing table, as Linux 5.10 does for each table.
+/// Before Linux 5.12, a killed daemon leaves such a table.
 #[test]
 fn a_table_without_an_owner_is_replaced_and_removed_before_release() -> Result<()> {
     with_db("", |cluster, db| {
@@ -429,12 +443,11 @@ fn a_table_without_an_owner_is_replaced_and_removed_before_release() -> Result<(
         stub.resolves("db", db[0])?;
 
         cluster.daemon(1).kill9()?;
-        ensure!(web.netns.ruleset()?.contains("pontoon_names"));
         cluster.daemon(1).up()?;
         wait_for("the names", SOON, || stub.resolves("db", db[0]))?;
 
         cluster.daemon(1).term()?;
-        has_no_catch(&web)
+        wait_for("the end of the daemon's table", SOON, || has_no_table(&web, "pontoon_names"))
     })
 }
 
@@ -497,6 +510,35 @@ fn names_resolve_as_on_a_podman_bridge_before_release() -> Result<()> {
             items(&why["steps"]).any(|step| step["level"] == "ok" && step.to_string().contains("resolves db"));
         ensure!(has_resolved, "{why}");
         Ok(())
+    })
+}
+
+#[test]
+fn the_standby_resolver_outlasts_the_unit_of_systemd_before_release() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN], |cluster| {
+        NameServer::start(cluster.outside(), FAR)?;
+        create_network(cluster, "app", "")?;
+        for name in ["db", "web"] {
+            cluster.podman(0).docker(&format!("run -d --name {name} --net app {IMAGE} sleep 1d"))?;
+        }
+        let dns = DnsClient::of_server(cluster.podman(0).netns("web")?, FAR, PATIENCE)?;
+
+        for is_killed in [false, true] {
+            wait_for("the name", SOON, || dns.addresses("db")?.pop().context("no address"))?;
+            let daemon = cluster.daemon(0);
+            if is_killed { daemon.kill9() } else { daemon.term().map(drop) }?;
+
+            let answer = wait_for("the end of the hold", SOON, || dns.query("db", RecordType::A))?;
+            ensure!(answer.metadata.response_code == ResponseCode::ServFail, "{answer}");
+            ensure!(dns.addresses(OUTSIDE_NAME)? == [FAR]);
+            daemon.up()?;
+        }
+
+        wait_for("the end of the earlier standby resolvers", SOON, || {
+            let count = cluster.booted(0).run("cat /proc/[0-9]*/comm | grep -cx pontoon-dns")?;
+            ensure!(count.trim() == "1", "{count}");
+            Ok(())
+        })
     })
 }
 

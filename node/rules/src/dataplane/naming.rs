@@ -14,6 +14,8 @@ pub struct KernelNames {
 
 /// Name of the table that catches the DNS queries of a container. All daemons use this name.
 pub const NAMES_TABLE: &str = "pontoon_names";
+/// Name of the table that takes the place of [`NAMES_TABLE`] while the daemon is down.
+pub const STANDBY_NAMES_TABLE: &str = "pontoon_names_standby";
 
 impl Default for KernelNames {
     fn default() -> Self {
@@ -57,7 +59,7 @@ impl KernelNames {
     /// Returns whether a table is the daemon's. Each further table must be named [`Self::table`], a dot and a word.
     pub fn is_own_table(&self, name: &str) -> bool {
         let stem = name.split_once('.').map_or(name, |(stem, _)| stem);
-        stem == self.table() || name == self.client_table() || name == NAMES_TABLE
+        stem == self.table() || name == self.client_table() || [NAMES_TABLE, STANDBY_NAMES_TABLE].contains(&name)
     }
 
     /// Returns the comment that marks the daemon's rules in the chains of iptables.

@@ -6,6 +6,7 @@ pub mod own_servers;
 mod rank;
 #[doc(hidden)]
 pub mod restricted;
+mod standby;
 #[cfg(test)]
 mod tests;
 
@@ -27,6 +28,7 @@ use pontoon_proto::v1::BackendState;
 #[doc(hidden)]
 pub use self::caught::{CaughtClient, caught_clients, gets_names, without_search_domain};
 pub(crate) use self::rank::Rank;
+pub use self::standby::{ClientKind, StandbyClient, StandbyNames, Treatment};
 #[doc(hidden)]
 pub use crate::compat::{fence::Fences, local_names::LocalNames};
 use crate::containers::candidates::{Backend, Candidates, NO_LABELS};

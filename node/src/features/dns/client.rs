@@ -68,11 +68,15 @@ impl ResolverFiles {
         addresses.take(MAX_ADDRESSES).map(|address| address.to_string()).collect()
     }
 
+    /// Returns the search domains, in their order.
+    pub(super) fn search_domains(&self) -> impl Iterator<Item = &str> {
+        let domains = self.config.get_last_search_or_domain().map(|domain| domain.trim_matches('.'));
+        domains.filter(|domain| !domain.is_empty())
+    }
+
     /// Returns the names to ask for, in their order.
     fn candidates(&self, name: &str) -> Vec<String> {
-        let domains = self.config.get_last_search_or_domain().map(|domain| domain.trim_matches('.'));
-        let mut names: Vec<String> =
-            domains.filter(|domain| !domain.is_empty()).map(|domain| format!("{name}.{domain}")).collect();
+        let mut names: Vec<String> = self.search_domains().map(|domain| format!("{name}.{domain}")).collect();
 
         // The option `ndots` decides whether the name itself comes before the search domains.
         let has_enough_dots = name.matches('.').count() >= self.config.ndots as usize;

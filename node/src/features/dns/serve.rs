@@ -35,7 +35,7 @@ const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 pub(super) struct ServedContainer {
     dns: Arc<ContainerDns>,
     /// Program that redirects the queries.
-    pub(super) program: Program,
+    _program: Program,
     /// Result of the attempt to add a detour; `None` without a seal.
     detour: Option<io::Result<Detour>>,
     _tasks: [AbortOnDropHandle<()>; 2],
@@ -76,7 +76,7 @@ impl ServedContainer {
         });
 
         let tasks = [tokio::spawn(listen(dns.clone(), tcp)), tokio::spawn(relay_responses(dns.clone()))];
-        Ok(Self { dns, program, detour: None, _tasks: tasks.map(AbortOnDropHandle::new) })
+        Ok(Self { dns, _program: program, detour: None, _tasks: tasks.map(AbortOnDropHandle::new) })
     }
 
     /// Replaces the endpoints of the container.

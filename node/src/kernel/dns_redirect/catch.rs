@@ -21,7 +21,7 @@ use crate::kernel::address::{PROTOCOL, family_of, list_routes};
 use crate::kernel::client::namespace_inode;
 use crate::kernel::error::{KernelError, Refusal};
 use crate::kernel::netns::{self, Namespace};
-use crate::kernel::nft::dns_catch::{CatchListener, CatchTable, DNS_PORT, FORWARDED_MARK};
+use crate::kernel::nft::dns_catch::{CatchListener, CatchTable, DNS_PORT, DnsProcess, FORWARDED_MARK};
 use crate::kernel::return_path::unless;
 use crate::kernel::socket::Netlink;
 
@@ -52,7 +52,10 @@ pub(crate) struct CatchSockets {
 
 impl Catch {
     /// Begins the catch. Returns `None` if the namespace is gone.
-    pub(crate) fn begin(sandbox: &Sandbox) -> Result<Option<(Self, Vec<CatchSockets>)>, KernelError> {
+    pub(crate) fn begin(
+        sandbox: &Sandbox,
+        process: DnsProcess,
+    ) -> Result<Option<(Self, Vec<CatchSockets>)>, KernelError> {
         let path = Path::new(&sandbox.netns);
         let Namespace { file, mut netlink } = match netns::open_sandbox(sandbox) {
             Err(KernelError::NoNamespace { .. } | KernelError::OtherNamespace { .. }) => return Ok(None),
@@ -65,7 +68,8 @@ impl Catch {
         netlink.run(up).map_err(failed("start the interface lo in", path))?;
 
         let sockets = netns::socket_in(&file, open_sockets).map_err(failed("open sockets in", path))?;
-        let table = netns::socket_in(&file, || write_table(&sockets)).map_err(failed("catch DNS queries in", path))?;
+        let table =
+            netns::socket_in(&file, || write_table(&sockets, process)).map_err(failed("catch DNS queries in", path))?;
 
         let loopbacks = [Ipv4Addr::LOCALHOST.into(), Ipv6Addr::LOCALHOST.into()][..sockets.len()].to_vec();
         Ok(Some((
@@ -77,6 +81,11 @@ impl Catch {
     /// Returns whether the file of a sandbox still names this namespace.
     pub(crate) fn is_in(&self, sandbox: &Sandbox) -> bool {
         netns::is_at(&self.namespace, Path::new(&sandbox.netns))
+    }
+
+    /// Removes the table of a killed daemon, which leads the queries to closed sockets. Only for the standby resolver.
+    pub(crate) fn remove_abandoned_table(&self) {
+        self.table.lock().remove_abandoned();
     }
 
     /// Adds or removes the route for queries without another route. The kernel refuses such a query before the table sees
@@ -182,16 +191,14 @@ fn open_sockets() -> io::Result<Vec<CatchSockets>> {
 }
 
 /// Writes the table in the calling thread's namespace.
-fn write_table(sockets: &[CatchSockets]) -> io::Result<CatchTable> {
+fn write_table(sockets: &[CatchSockets], process: DnsProcess) -> io::Result<CatchTable> {
     let mut listeners = Vec::new();
     for CatchSockets { udp, tcp } in sockets {
         listeners.push(CatchListener { protocol: Protocol::Udp, address: udp.local_addr()? });
         listeners.push(CatchListener { protocol: Protocol::Tcp, address: tcp.local_addr()? });
     }
 
-    let mut table = CatchTable::create()?;
-    table.fill(&listeners)?;
-    Ok(table)
+    CatchTable::create(process, &listeners)
 }
 
 fn route(loopback: IpAddr) -> RouteMessage {

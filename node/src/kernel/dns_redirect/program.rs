@@ -5,11 +5,9 @@ use std::fs::{self, File};
 use std::io;
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
 use std::os::fd::OwnedFd;
-use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Stdio;
 use std::sync::LazyLock;
-use std::time::Duration;
 
 use aya::maps::{Array, Map, MapError, SockMap};
 use aya::programs::SkLookup;
@@ -17,7 +15,6 @@ use aya::programs::links::FdLink;
 use aya::{Ebpf, EbpfError};
 use nix::mount::{MsFlags, mount};
 use nix::sys::statfs::{BPF_FS_MAGIC, statfs};
-use nix::time::{ClockId, clock_gettime};
 use sha2::{Digest, Sha256};
 use tracing::warn;
 
@@ -33,8 +30,8 @@ static PROGRAM: &[u8] = aya::include_bytes_aligned!("../../../bpf/steer.o");
 const UDP: u32 = 0;
 const TCP: u32 = 1;
 const SINK: u32 = 2;
-/// Only key of the map `DEADLINE`.
-const DEADLINE_KEY: u32 = 0;
+/// Only key of the map `SEALED`.
+const SEALED_KEY: u32 = 0;
 
 /// Mount point of the file system with the pins.
 const PINS: &str = "/run/pontoon-bpf";
@@ -47,26 +44,21 @@ static HAS_PINS: LazyLock<bool> = LazyLock::new(|| {
     mount_pins().inspect_err(failed).is_ok()
 });
 
-/// Socket that takes the queries while no daemon runs, and the process that keeps the socket open.
-static SINK_SOCKET: LazyLock<Option<(UdpSocket, Child)>> = LazyLock::new(|| {
-    let failed = |error: &io::Error| warn!(%error, "cannot start sh: a restart of pontoond refuses DNS queries");
-    open_sink().inspect_err(failed).ok()
+/// Socket that nobody reads. It takes the queries that have no listener, so that their clients repeat them.
+static SINK_SOCKET: LazyLock<Option<UdpSocket>> = LazyLock::new(|| {
+    let failed = |error: &io::Error| warn!(%error, "cannot open a socket: a restart of pontoond refuses DNS queries");
+    UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).inspect_err(failed).ok()
 });
 
-/// BPF program, attached to a namespace. A pinned program stays until `HOLD` after the latest renewal. Another
-/// program is detached when this value is dropped.
+/// BPF program, attached to a namespace. A pinned program stays until [`Program::unpin`]. Another program is detached when
+/// this value is dropped.
 #[derive(Debug)]
 pub struct Program {
     loaded: Ebpf,
     link: FdLink,
-    pin: Option<PathBuf>,
 }
 
 impl Program {
-    /// Time for which queries wait for a daemon. The daemon renews the time every 2 s. systemd's watchdog needs 5 s to
-    /// notice a hung daemon, and the restart takes about 2 s.
-    pub(crate) const HOLD: Duration = Duration::from_secs(10);
-
     /// Attaches the program to a namespace.
     pub(super) fn attach(
         namespace: &File,
@@ -82,10 +74,9 @@ impl Program {
         let mut sockets = SockMap::try_from(map(&mut loaded, "SOCKETS"))?;
         sockets.set(UDP, udp, BPF_ANY)?;
         sockets.set(TCP, tcp, BPF_ANY)?;
-        set_deadline(&mut loaded)?;
 
         let link = attach(&mut loaded, "steer", namespace)?;
-        Ok(Self { loaded, link, pin: None })
+        Ok(Self { loaded, link })
     }
 
     /// Pins the program, and thereby detaches the previous daemon's program in the namespace at `netns`.
@@ -99,20 +90,19 @@ impl Program {
         // There is no previous program at the first start of a container.
         let _ = fs::remove_file(&pin);
         let link = self.link.pin(&pin)?.into();
-        Ok(Self { link, pin: Some(pin), ..self })
+        Ok(Self { link, ..self })
     }
 
-    /// Postpones the deadline to [`Self::HOLD`] from now.
-    pub(crate) fn renew(&mut self) -> Result<(), MapError> {
-        set_deadline(&mut self.loaded)
+    /// Removes the pin of the namespace at `netns`, and so gives the names back to Docker.
+    pub(crate) fn unpin(netns: &Path) {
+        // Without the file, no program is pinned.
+        let _ = fs::remove_file(pin_of(netns, false));
     }
 
-    /// Removes the pin, so that the drop of this value gives the names back to Docker.
-    pub(crate) fn unpin(&self) {
-        if let Some(pin) = &self.pin {
-            // Without the file, the program is not pinned.
-            let _ = fs::remove_file(pin);
-        }
+    /// Returns the sink as the standard output of a child. A socket ends with its last process.
+    pub(crate) fn sink() -> io::Result<Stdio> {
+        let Some(sink) = &*SINK_SOCKET else { return Ok(Stdio::null()) };
+        Ok(OwnedFd::from(sink.try_clone()?).into())
     }
 
     /// Detaches the programs of earlier daemons, in all namespaces except those at `kept`.
@@ -141,7 +131,7 @@ impl Seal {
         }
 
         let mut loaded = bpf::load(PROGRAM)?;
-        write_deadline(&mut loaded, u64::MAX)?;
+        set_sealed(&mut loaded, true)?;
         add_sink(&mut loaded)?;
 
         // The rename leaves no moment without a pin. A killed daemon can have left the new pin behind.
@@ -155,7 +145,7 @@ impl Seal {
     /// Opens Docker's resolver again.
     pub(crate) fn lift(mut self) {
         // Either step is enough, but the kernel detaches an unpinned program only some milliseconds later.
-        let _ = write_deadline(&mut self.loaded, 0);
+        let _ = set_sealed(&mut self.loaded, false);
         let _ = fs::remove_file(self.pin);
     }
 
@@ -188,7 +178,7 @@ fn attach(loaded: &mut Ebpf, function: &str, namespace: &File) -> Result<FdLink,
 }
 
 fn add_sink(loaded: &mut Ebpf) -> Result<(), MapError> {
-    let Some((sink, _)) = &*SINK_SOCKET else { return Ok(()) };
+    let Some(sink) = &*SINK_SOCKET else { return Ok(()) };
     SockMap::try_from(map(loaded, "SOCKETS"))?.set(SINK, sink, BPF_ANY)
 }
 
@@ -196,13 +186,8 @@ fn map<'a>(loaded: &'a mut Ebpf, name: &str) -> &'a mut Map {
     loaded.map_mut(name).expect("the program has this map")
 }
 
-fn set_deadline(loaded: &mut Ebpf) -> Result<(), MapError> {
-    let now = Duration::from(clock_gettime(ClockId::CLOCK_MONOTONIC).expect("Linux has this clock"));
-    write_deadline(loaded, u64::try_from((now + Program::HOLD).as_nanos()).unwrap_or(u64::MAX))
-}
-
-fn write_deadline(loaded: &mut Ebpf, deadline: u64) -> Result<(), MapError> {
-    Array::try_from(map(loaded, "DEADLINE"))?.set(DEADLINE_KEY, &deadline, BPF_ANY)
+fn set_sealed(loaded: &mut Ebpf, is_sealed: bool) -> Result<(), MapError> {
+    Array::try_from(map(loaded, "SEALED"))?.set(SEALED_KEY, &u32::from(is_sealed), BPF_ANY)
 }
 
 /// Returns the pin for the namespace at `netns`. The file system allows no dot in a name.
@@ -218,15 +203,4 @@ fn mount_pins() -> io::Result<()> {
         mount(Some("pontoon"), PINS, Some("bpf"), flags, Some("mode=700"))?;
     }
     Ok(())
-}
-
-/// Opens a socket that nobody reads. A socket ends with its last process, so a child keeps the socket open for
-/// [`Program::HOLD`] after the end of this process, also after SIGKILL. The child sees this end at its standard input.
-fn open_sink() -> io::Result<(UdpSocket, Child)> {
-    let sink = UdpSocket::bind((Ipv4Addr::LOCALHOST, 0))?;
-
-    let mut keeper = Command::new("/bin/sh");
-    keeper.args(["-c", &format!("read -r end; exec sleep {}", Program::HOLD.as_secs())]).process_group(0);
-    keeper.current_dir("/").stdin(Stdio::piped()).stdout(OwnedFd::from(sink.try_clone()?)).stderr(Stdio::null());
-    Ok((sink, keeper.spawn()?))
 }

@@ -31,7 +31,7 @@ use netlink_packet_netfilter::NetfilterProtoFamily;
 use netlink_packet_netfilter::conntrack::{ConntrackMessage, ConntrackMessageType};
 use netlink_packet_netfilter::nftables::NfTablesMessage;
 use netlink_packet_netfilter::none::ControlMessage;
-use pontoon_rules::dataplane::naming::NAMES_TABLE as TABLE;
+use pontoon_rules::dataplane::naming::{NAMES_TABLE, STANDBY_NAMES_TABLE};
 use pontoon_rules::dataplane::nft::{Family, Value};
 use pontoon_store::model::port::Protocol;
 
@@ -87,6 +87,7 @@ const LINK_LOCAL: [u8; 2] = [0xfe, 0x80];
 
 // linux/netfilter/nf_tables.h and nf_conntrack_tuple_common.h
 const NFT_TABLE_F_OWNER: i32 = 2;
+const NFT_TABLE_F_PERSIST: i32 = 4;
 const NFT_PAYLOAD_L4CSUM_PSEUDOHDR: i32 = 1;
 const NFTA_LIST_ELEM: u16 = 1;
 const NFTA_HOOK_HOOKNUM: u16 = 1;
@@ -104,40 +105,88 @@ pub(crate) struct CatchListener {
     pub(crate) address: SocketAddr,
 }
 
-/// The table in one namespace. Dropping the value removes the table, and waits for a grace period of RCU.
-pub(in crate::kernel) struct CatchTable(Netfilter);
+/// A process that takes the DNS queries of containers.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum DnsProcess {
+    Daemon,
+    /// The child that serves while the daemon is down. Its table gets the queries that the daemon's table leaves.
+    Standby,
+}
 
-impl CatchTable {
-    /// Creates the empty table in the calling thread's namespace: `nft add table inet NAME { flags owner; }`.
-    /// Fails with `EPERM` while another socket owns the table.
-    pub(in crate::kernel) fn create() -> io::Result<Self> {
-        let mut socket = Netfilter::open()?;
-        let table = |flags| change(libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, vec![number(NFTA_TABLE_FLAGS, flags)]);
-
-        match commit(&mut socket, &[table(NFT_TABLE_F_OWNER)]) {
-            // Before Linux 5.12, a table has no owner, and the table of a killed daemon may still exist.
-            Err(error) if matches!(error.raw_os_error(), Some(libc::EINVAL | libc::EOPNOTSUPP)) => {
-                commit(&mut socket, &[table(0), change(libc::NFT_MSG_DELTABLE, 0, Vec::new()), table(0)])?;
-            }
-            created => created?,
+impl DnsProcess {
+    fn table(self) -> &'static str {
+        match self {
+            Self::Daemon => NAMES_TABLE,
+            Self::Standby => STANDBY_NAMES_TABLE,
         }
-        Ok(Self(socket))
     }
 
-    /// Adds the chains, with the rules for these listeners.
-    pub(in crate::kernel) fn fill(&mut self, listeners: &[CatchListener]) -> io::Result<()> {
+    /// Returns the flags of the table, the best first. A table has an owner since Linux 5.12, and can outlast its owner
+    /// since Linux 6.9. The table of a killed daemon keeps the queries from the outside until the standby resolver has them.
+    fn table_flags(self) -> &'static [i32] {
+        match self {
+            Self::Daemon => &[NFT_TABLE_F_OWNER | NFT_TABLE_F_PERSIST, NFT_TABLE_F_OWNER, 0],
+            Self::Standby => &[NFT_TABLE_F_OWNER, 0],
+        }
+    }
+
+    /// Returns the requests that replace the table, with the rules for these listeners.
+    fn replacement(self, flags: i32, listeners: &[CatchListener]) -> Vec<Vec<u8>> {
+        let table = self.table();
+        let later = i32::from(self == Self::Standby);
+
+        // The first request lets the deletion succeed without an old table.
         let mut changes = vec![
-            chain(SELECT, "filter", libc::NF_INET_LOCAL_OUT, SELECT_PRIORITY),
-            chain(TRANSLATE, "nat", libc::NF_INET_LOCAL_OUT, TRANSLATE_PRIORITY),
-            chain(PROBE, "nat", libc::NF_INET_LOCAL_OUT, i32::MAX),
+            change(table, libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, Vec::new()),
+            change(table, libc::NFT_MSG_DELTABLE, 0, Vec::new()),
+            change(table, libc::NFT_MSG_NEWTABLE, NLM_F_CREATE, vec![number(NFTA_TABLE_FLAGS, flags)]),
+            chain(table, SELECT, "filter", libc::NF_INET_LOCAL_OUT, SELECT_PRIORITY + later),
+            chain(table, TRANSLATE, "nat", libc::NF_INET_LOCAL_OUT, TRANSLATE_PRIORITY + later),
+            chain(table, PROBE, "nat", libc::NF_INET_LOCAL_OUT, i32::MAX),
         ];
         for listener in listeners {
-            changes.extend([rule(SELECT, &listener.selection()), rule(TRANSLATE, &listener.translation())]);
+            changes
+                .extend([rule(table, SELECT, &listener.selection()), rule(table, TRANSLATE, &listener.translation())]);
             if listener.protocol == Protocol::Udp {
-                changes.extend([rule(PROBE, &listener.probe_end()), rule(SELECT, &listener.error_drop())]);
+                changes
+                    .extend([rule(table, PROBE, &listener.probe_end()), rule(table, SELECT, &listener.error_drop())]);
             }
         }
-        commit(&mut self.0, &changes)
+        changes
+    }
+}
+
+/// The table in one namespace. Dropping the value removes the table, and waits for a grace period of RCU.
+pub(in crate::kernel) struct CatchTable {
+    socket: Netfilter,
+    process: DnsProcess,
+    /// False before Linux 5.12.
+    has_owner: bool,
+}
+
+impl CatchTable {
+    /// Creates the table in the calling thread's namespace, in place of an abandoned one:
+    /// `nft add table inet NAME { flags owner, persist; }`. Fails with `EPERM` while another socket owns the table.
+    pub(in crate::kernel) fn create(process: DnsProcess, listeners: &[CatchListener]) -> io::Result<Self> {
+        let mut socket = Netfilter::open()?;
+        let mut refusal = io::ErrorKind::Unsupported.into();
+
+        for &flags in process.table_flags() {
+            match commit(&mut socket, &process.replacement(flags, listeners)) {
+                Ok(()) => return Ok(Self { socket, process, has_owner: flags != 0 }),
+                Err(error) if error.raw_os_error() == Some(libc::EPERM) => return Err(error),
+                Err(error) => refusal = error,
+            }
+        }
+        Err(refusal)
+    }
+
+    /// Removes the daemon's table, unless a daemon owns it. Without owners, a living daemon's table looks the same.
+    pub(in crate::kernel) fn remove_abandoned(&mut self) {
+        if self.has_owner {
+            // The table is usually missing.
+            let _ = self.socket.delete_table(Family::Inet, NAMES_TABLE);
+        }
     }
 
     /// Returns the server that a client has called: `conntrack -G --reply-src LISTENER --reply-dst CLIENT`.
@@ -178,7 +227,7 @@ impl CatchTable {
 
         let attributes = vec![nest(known, &[nest(CTA_TUPLE_IP, &addresses), nest(CTA_TUPLE_PROTO, &ports)])];
         let request = ConntrackMessage::Other { message_type: ConntrackMessageType::Get.into(), attributes };
-        let entries = self.0.exchange(&encode(family, 0, request.into()))?;
+        let entries = self.socket.exchange(&encode(family, 0, request.into()))?;
 
         let other = if known == CTA_TUPLE_ORIG { CTA_TUPLE_REPLY } else { CTA_TUPLE_ORIG };
         let end = |address, port| {
@@ -194,7 +243,7 @@ impl CatchTable {
 impl Drop for CatchTable {
     fn drop(&mut self) {
         // The container can have removed a table without an owner.
-        let _ = self.0.delete_table(Family::Inet, TABLE);
+        let _ = self.socket.delete_table(Family::Inet, self.process.table());
     }
 }
 
@@ -218,15 +267,16 @@ impl Detour {
         ];
         // Without `NLM_F_EXCL`, an existing table would cause the same error as an old kernel.
         let table = change(
+            NAMES_TABLE,
             libc::NFT_MSG_NEWTABLE,
             NLM_F_CREATE | NLM_F_EXCL,
             vec![number(NFTA_TABLE_FLAGS, NFT_TABLE_F_OWNER)],
         );
         // Among chains of one priority, the oldest runs last.
-        let last_chain = chain(DETOUR, "filter", libc::NF_INET_LOCAL_IN, i32::MAX);
+        let last_chain = chain(NAMES_TABLE, DETOUR, "filter", libc::NF_INET_LOCAL_IN, i32::MAX);
 
         let mut socket = Netfilter::open()?;
-        commit(&mut socket, &[table, last_chain, rule(DETOUR, &readdress)])?;
+        commit(&mut socket, &[table, last_chain, rule(NAMES_TABLE, DETOUR, &readdress)])?;
         Ok(Self(Some(socket)))
     }
 
@@ -241,7 +291,7 @@ impl Drop for Detour {
         let Some(mut socket) = self.0.take() else { return };
 
         // The deletion acts at once. Closing the socket would do the same, but waits for a grace period of RCU.
-        let _ = socket.delete_table(Family::Inet, TABLE);
+        let _ = socket.delete_table(Family::Inet, NAMES_TABLE);
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             runtime.spawn_blocking(move || drop(socket));
         }
@@ -341,23 +391,23 @@ fn commit(socket: &mut Netfilter, changes: &[Vec<u8>]) -> io::Result<()> {
     socket.exchange(&batch.concat()).map(drop)
 }
 
-/// Returns a request about the table, or about an object in the table.
-fn change(message_type: i32, flags: u16, mut attributes: Vec<DefaultNla>) -> Vec<u8> {
-    attributes.push(text(NFTA_TABLE_NAME, TABLE));
+/// Returns a request about a table, or about an object in the table.
+fn change(table: &str, message_type: i32, flags: u16, mut attributes: Vec<DefaultNla>) -> Vec<u8> {
+    attributes.push(text(NFTA_TABLE_NAME, table));
     let message = NfTablesMessage::Other { message_type: message_type as u8, attributes };
     encode(NetfilterProtoFamily::Inet, flags, message.into())
 }
 
 /// `add chain NAME { type KIND hook HOOK priority PRIORITY; }`
-fn chain(name: &str, kind: &str, hook: i32, priority: i32) -> Vec<u8> {
+fn chain(table: &str, name: &str, kind: &str, hook: i32, priority: i32) -> Vec<u8> {
     let hook = [number(NFTA_HOOK_HOOKNUM, hook), number(NFTA_HOOK_PRIORITY, priority)];
     let attributes = vec![text(NFTA_CHAIN_NAME, name), text(NFTA_CHAIN_TYPE, kind), nest(NFTA_CHAIN_HOOK, &hook)];
-    change(libc::NFT_MSG_NEWCHAIN, NLM_F_CREATE, attributes)
+    change(table, libc::NFT_MSG_NEWCHAIN, NLM_F_CREATE, attributes)
 }
 
-fn rule(chain: &str, expressions: &[DefaultNla]) -> Vec<u8> {
+fn rule(table: &str, chain: &str, expressions: &[DefaultNla]) -> Vec<u8> {
     let attributes = vec![text(NFTA_RULE_CHAIN, chain), nest(NFTA_RULE_EXPRESSIONS, expressions)];
-    change(libc::NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, attributes)
+    change(table, libc::NFT_MSG_NEWRULE, NLM_F_CREATE | NLM_F_APPEND, attributes)
 }
 
 // The expressions work on the first register. The numbers of their attributes are those of `enum nft_NAME_attributes`.

@@ -34,7 +34,7 @@ use crate::features::dns::transport::{
     IDLE_TIMEOUT, Relays, UPSTREAM_SOCKETS, exchange, host_socket, receive_datagram, send_datagram, write,
 };
 use crate::features::dns::{cookie, redirect_error};
-use crate::kernel::{Catch, CatchListener, CatchSockets, KernelError};
+use crate::kernel::{Catch, CatchListener, CatchSockets, DnsProcess, KernelError};
 use crate::periodic::changed;
 
 /// Maximum time to connect to a name server. TCP sends its third SYN after 3 s.
@@ -72,7 +72,7 @@ struct FamilySockets {
 impl OpenCatch {
     /// Begins a catch, and blocks. Returns `None` if the namespace is gone.
     pub(super) fn begin(sandbox: &Sandbox) -> Result<Option<Self>, KernelError> {
-        let Some((catch, sockets)) = Catch::begin(sandbox)? else { return Ok(None) };
+        let Some((catch, sockets)) = Catch::begin(sandbox, DnsProcess::Daemon)? else { return Ok(None) };
         let register = |CatchSockets { udp, tcp }| {
             Ok(FamilySockets { udp: UdpSocket::from_std(udp)?, tcp: TcpListener::from_std(tcp)? })
         };
