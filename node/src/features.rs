@@ -28,6 +28,7 @@ pub(crate) fn all(config: &Config, engine: &Arc<EngineFacts>) -> Features {
     let list: Vec<Arc<dyn Feature>> = vec![
         // The role comes first: the other hosts must learn of a container together with its role.
         Arc::new(single::Single),
+        Arc::new(services::holders::PortGate::default()),
         Arc::new(policy::Policies::default()),
         // This gate begins the search for Docker's gateway port, which lasts 5 s. A gate that can hold Docker's `Join`
         // belongs above.

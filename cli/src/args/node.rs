@@ -35,7 +35,7 @@ pub(crate) enum NodeCommand {
         #[arg(short, long)]
         force: bool,
     },
-    /// Take the fixed addresses of a host that is off, so that its containers can run on this host; needs no majority
+    /// Take the fixed addresses and free the published ports of a host that is off; needs no majority
     Takeover {
         /// Name or id of the node; make sure first that its host is off
         node: String,

@@ -13,6 +13,7 @@
 //! - [`single`]: the one container among rivals that serves
 //! - [`volumes`]: Compose services with data on several hosts
 //! - [`candidates`]: the containers that a selector finds, and their states
+//! - [`published`]: the ports that a container asks for, and those that it has lost
 //! - [`former`]: the former addresses, and the containers to which they lead
 //! - [`declarations`]: commands and warnings that labels cause
 //! - [`ineffective`]: warnings about labels without effect
@@ -30,6 +31,7 @@ pub mod ineffective;
 pub mod inventory;
 pub mod labels;
 #[doc(hidden)]
+pub mod published;
 pub mod runtime;
 pub mod seen;
 pub mod single;

@@ -21,6 +21,7 @@
 //! - `backends`: reads what the rules in a backend need from the kernel
 //! - `overflows`: warns of full tables
 //! - `listeners`: warns of published ports that lead to no program
+//! - `holders`: refuses a start on a taken port
 //! - `report`: writes the ports of this node
 //! - `declare`: on the leader, creates and removes what labels declare
 //! - `expose`: puts this host on a network
@@ -32,6 +33,7 @@ pub(crate) mod expose;
 pub(crate) mod exposure;
 mod facts;
 pub(crate) mod firewall;
+pub(crate) mod holders;
 mod listeners;
 mod overflows;
 mod ports;

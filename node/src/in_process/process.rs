@@ -23,6 +23,7 @@ use crate::daemon::Daemon;
 use crate::docker::{Driver, simulated};
 use crate::error::DaemonError;
 use crate::features::services::Services;
+use crate::features::services::holders::PortGate;
 use crate::identity::{DataDir, Membership};
 use crate::kernel::memory::Memory;
 use crate::member::CarriedState;
@@ -62,7 +63,8 @@ impl Process {
         fs::create_dir_all(&config.data_dir).expect("the host runs");
 
         let data = DataDir::without_files(&config.data_dir, key).expect("/dev/null exists");
-        let features: [Arc<dyn Feature>; 2] = [Arc::new(InMemory(kernel)), Arc::new(Services::default())];
+        let features: [Arc<dyn Feature>; 3] =
+            [Arc::new(InMemory(kernel)), Arc::new(PortGate::default()), Arc::new(Services::default())];
         let features = |_: &_, _: &_| Features(features.into());
         let stop = CancellationToken::new();
 

@@ -121,8 +121,6 @@ struct Tables {
     peers: BTreeMap<NodeId, Table>,
     /// Starts in the journal of an earlier release, until the log has them.
     reuses: Reuses,
-    /// Nodes whose host does not answer. Their labels keep no port from a renamed project.
-    dead: Arc<BTreeSet<NodeId>>,
     /// Number of changes.
     revision: u64,
 }
@@ -190,11 +188,6 @@ impl Containers {
         if self.has_runtime.set(()).is_ok() {
             self.changes.send_modify(|_| {});
         }
-    }
-
-    /// Records the nodes whose host does not answer.
-    pub(crate) fn note_dead(&self, dead: &Arc<BTreeSet<NodeId>>) {
-        self.publish(|tables| mem::replace(&mut tables.dead, dead.clone()) != *dead);
     }
 
     /// Returns a number that grows with each change of the view that is no change of the replica.

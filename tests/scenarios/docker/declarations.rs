@@ -285,7 +285,7 @@ fn a_renamed_project_on_20_10_before_release() -> Result<()> {
 }
 
 #[test]
-fn a_renamed_project_takes_the_port_of_a_dead_host_and_keeps_it() -> Result<()> {
+fn only_a_takeover_gives_the_port_of_a_dead_host_to_another_project() -> Result<()> {
     on_engines(&TWO, |cluster| {
         let first = Shop::up(cluster, 0, "first", "")?;
         let members = first.serve(cluster)?;
@@ -293,15 +293,21 @@ fn a_renamed_project_takes_the_port_of_a_dead_host_and_keeps_it() -> Result<()> 
         drop(members);
 
         cluster.cut_power(0)?;
-        let _members = Shop::up(cluster, 1, "shop", "")?.serve(cluster)?;
+        let shop = Shop::write(cluster, 1, "shop", "")?;
+        shop.is_refused_for("pontoon node takeover h1")?;
+
+        cluster.cli(1).run("node takeover h1")?;
+        shop.project.run("up -d --force-recreate")?;
+        let _members = shop.serve(cluster)?;
         entry(cluster, 1).leads_to(&["web2"])?;
         let open = Connections::open(&entry(cluster, 1))?;
 
         cluster.boot(0)?;
-        let _returned = first.serve(cluster)?;
         appears(cluster, 0, NETWORK)?;
         (0..2).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))?;
-        shows(cluster, 0, "status", |status| mentions(&status["warnings"], &["web1", "has no effect"]))?;
+
+        first.project.run("down")?;
+        first.is_refused_for("web2")?;
         open.go_on()
     })
 }
@@ -320,11 +326,11 @@ fn with_a_majority_a_port_and_an_address_leave_a_dead_host_for_a_third_host_too_
         let _successor = serve_on(cluster, 1, &first.network, "app1")?;
         client.to(&old).leads_to(&["app1"])?;
 
+        cluster.cli(1).run("node takeover h1")?;
         let _members = Shop::up(cluster, 1, "shop", "")?.serve(cluster)?;
         (1..3).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))?;
 
         cluster.boot(0)?;
-        let _returned = first.serve(cluster)?;
         (0..3).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))
     })
 }
@@ -336,8 +342,7 @@ fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release()
         entry(cluster, 1).leads_to(&["web1"])?;
 
         cluster.daemon(0).kill9()?;
-        let members = Shop::up(cluster, 1, "shop", "")?.serve(cluster)?;
-        members.find("site", "web2")?;
+        Shop::write(cluster, 1, "shop", "")?.is_refused_for("web1")?;
         entry(cluster, 1).leads_to(&["web1"])?;
 
         cluster.daemon(0).up()?;

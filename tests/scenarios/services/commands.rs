@@ -136,7 +136,7 @@ fn a_backup_has_the_services(cluster: &Cluster) -> Result<()> {
 }
 
 #[test]
-fn the_older_label_wins_and_a_command_wins_over_labels() -> Result<()> {
+fn the_first_label_keeps_its_port_and_a_command_wins_over_labels() -> Result<()> {
     run_with(Options { hosts: 1, ..Options::default() }, |cluster| {
         cluster.form()?;
         let cli = cluster.cli(0);
@@ -152,18 +152,24 @@ fn the_older_label_wins_and_a_command_wins_over_labels() -> Result<()> {
         cli.refuses("service rm web", "DECLARED_BY_LABEL", &["w1"])?;
         cli.refuses("publish rm web 443", "DECLARED_BY_LABEL", &["pontoon.publish"])?;
 
-        let _rivals = [declare("w2", "web", "443:9")?, declare("s1", "shop", "443:8080")?];
+        let labels = "--label pontoon.service=shop --label pontoon.publish=443:8080";
+        let refused = cluster.container(0, "refused")?.attach_line("app", labels);
+        cli.refuses(&refused, "PORT_TAKEN", &["443/tcp is already allocated", "w1", "web.app"])?;
+
+        let _others = [declare("w2", "web", "443:9")?, declare("s0", "shop", "444:8080")?];
         let namesake = Member::attach(cluster, 0, "shop", "app", "")?;
-        let conflicts: [&[&str]; 3] = [&["w2", "443"], &["s1", "443", "web"], &["shop", "name"]];
+        let conflicts: [&[&str]; 2] = [&["w2", "443"], &["shop", "name"]];
         for command in ["status", "service ls"] {
             shows(cluster, 0, command, |answer| conflicts.iter().all(|words| mentions(&answer["warnings"], words)))?;
         }
-        shows(cluster, 0, "doctor", |answer| mentions(&answer["findings"], &["warning", "3 problems"]))?;
+        shows(cluster, 0, "doctor", |answer| mentions(&answer["findings"], &["warning", "2 problems"]))?;
         entry.leads_to(&["w1", "w2"])?;
 
-        // The port passes to the remaining label. The service keeps its addresses for the next deployment.
+        // The next start gets the port. The service keeps its addresses for the next deployment.
         cli.run("detach --name w2")?;
         cli.run("detach --name w1")?;
+        cli.run("detach --name s0")?;
+        let _next = declare("s1", "shop", "443:8080")?;
         entry.leads_to(&["s1"])?;
         namesake.to(&web).is_refused()?;
         ensure!(create(cluster, "web --network app --select name=shop")? == web);

@@ -1,10 +1,12 @@
-//! Two Compose projects from one file, with a shared network.
+//! Two Compose projects from one file.
+
+use std::thread;
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, IMAGE, Project};
 use serde_json::Value;
 
-use super::engines::{TWO, resolves, serve};
+use super::engines::{TWO, resolves, serve, serve_on};
 use super::traffic::{PORT, Protocol};
 use super::{Member, from_outside, items, mentions, shows, wait_kernels};
 use crate::docker::{on_engines, run_on};
@@ -61,6 +63,52 @@ fn a_port_leads_to_no_other_project_and_to_no_job() -> Result<()> {
 
         the_cure_ends_the_warning_of_a_mixture(cluster)?;
         leads_to(cluster, 8103, "staging")
+    })
+}
+
+/// Writes a project with its own network. Its only container has the project's name, and asks for port 8102.
+fn with_port(cluster: &Cluster, host: usize, name: &str) -> Result<Project> {
+    let labels = format!("{{pontoon.service: site, pontoon.publish: '8102:{PORT}'}}");
+    let services =
+        format!("  site: {{image: {IMAGE}, container_name: {name}, stop_signal: SIGKILL, labels: {labels}}}\n");
+    Project::new(ComposeVersion::Newest, cluster.engine(host), name, &services)
+}
+
+fn is_refused(start: Result<()>, holder: &str) -> Result<()> {
+    let error = format!("{:#}", start.err().context("the project has started")?);
+    ensure!(error.contains("port 8102/tcp is already allocated") && error.contains(holder), "{error}");
+    Ok(())
+}
+
+#[test]
+fn a_start_fails_on_a_taken_port_and_the_port_stays_with_its_project() -> Result<()> {
+    on_engines(&TWO, |cluster| {
+        let names = ["blue", "green"];
+        let projects = [with_port(cluster, 0, names[0])?, with_port(cluster, 1, names[1])?];
+        let serves = |host: usize| {
+            let _server = serve_on(cluster, host, &format!("{}_default", names[host]), names[host])?;
+            leads_to(cluster, 8102, names[host])
+        };
+
+        let [first, second] = thread::scope(|scope| {
+            let starts = projects.each_ref().map(|project| scope.spawn(|| project.run("up -d")));
+            starts.map(|start| start.join().expect("a start does not panic"))
+        });
+        let (winner, won, lost) = if first.is_ok() { (0, first, second) } else { (1, second, first) };
+        let loser = 1 - winner;
+        won?;
+        is_refused(lost, names[winner]).context("two starts at once")?;
+        serves(winner)?;
+
+        projects[winner].run("stop")?;
+        is_refused(projects[loser].run("up -d --force-recreate"), "the stopped container")?;
+        projects[winner].run("down")?;
+        projects[winner].run("up -d")?;
+        serves(winner).context("after down and up")?;
+
+        projects[winner].run("down")?;
+        projects[loser].run("up -d --force-recreate")?;
+        serves(loser).context("after the fix in the error")
     })
 }
 

@@ -7,11 +7,13 @@ use pontoon_model::audit::Origin;
 use pontoon_model::id::{Mac, NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, Network, Node};
 use pontoon_model::owner::Owner;
+use pontoon_model::port::Port;
 use pontoon_model::rejection::{Reason, Rejection};
 use pontoon_model::state::State;
 use pontoon_model::takeover::{AddressOwner, Takeover};
 use pontoon_proto::ShellCommand;
 
+use super::published::{held_ports, requested_ports};
 use super::table::{DisplacedContainer, Table};
 use crate::cluster::notice::Notice;
 #[doc(hidden)]
@@ -32,8 +34,8 @@ impl<'a> DeadHost<'a> {
         Self { view, me, host }
     }
 
-    /// Returns the takeovers of the host's fixed addresses, and of the `named` addresses. `others_answer`: no third
-    /// host is silent.
+    /// Returns the takeovers of the host's fixed addresses, of the containers that keep a published port, and of the
+    /// `named` addresses. `others_answer`: no third host is silent.
     ///
     /// # Errors
     ///
@@ -45,6 +47,7 @@ impl<'a> DeadHost<'a> {
         origin: Option<&Origin>,
     ) -> Result<Vec<Takeover>, Rejection> {
         let mut addresses = self.fixed_addresses();
+        addresses.extend(self.port_holders().flat_map(addresses_of));
         for &address in named {
             addresses.extend(self.named_addresses(address, others_answer)?);
         }
@@ -84,6 +87,18 @@ impl<'a> DeadHost<'a> {
             addresses.extend(reserved.map(|address| (block.network, *address)));
         }
         addresses
+    }
+
+    /// Returns the host's containers with a published port that no container of this node has. A takeover ends their
+    /// endpoints, and so frees their ports.
+    fn port_holders(&self) -> impl Iterator<Item = &'a Endpoint> {
+        let Self { view, me, host } = *self;
+        let own: BTreeSet<Port> = view.containers_of_node(me).flat_map(|own| held_ports(view, own)).collect();
+
+        view.containers_of_node(host.id).filter(move |endpoint| {
+            endpoint.owner() == Owner::Engine
+                && requested_ports(view, endpoint).iter().any(|requested| !own.contains(&requested.port))
+        })
     }
 
     /// Returns an address that a user names, with the other addresses of its container.
@@ -134,8 +149,13 @@ impl<'a> DeadHost<'a> {
     }
 }
 
+/// Returns whether `pontoon node takeover` can take the addresses of a container without being told them.
+pub fn may_be_taken_over(state: &State, endpoint: &Endpoint) -> bool {
+    is_fixed(state, endpoint) || !requested_ports(state, endpoint).is_empty()
+}
+
 /// Returns whether a user has chosen or reserved an address or the MAC of an engine's container.
-pub fn is_fixed(state: &State, endpoint: &Endpoint) -> bool {
+fn is_fixed(state: &State, endpoint: &Endpoint) -> bool {
     let copy = state.engine_networks.get(&(endpoint.network, endpoint.node));
     let mut listed = copy.into_iter().flat_map(|copy| &copy.containers);
 

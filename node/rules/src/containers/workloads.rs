@@ -17,6 +17,7 @@ use super::labels::keys::{ALLOW_LABEL, PREFIX, SERVICE_LABEL};
 use super::labels::meaning::check_level;
 use super::labels::values::ContainerLabels;
 use super::labels::{allow, limits};
+use super::published::LOST_LABEL;
 use super::volumes::DATA_LABEL;
 use super::{compose, single};
 use crate::cluster::notice::Notice;
@@ -137,9 +138,11 @@ fn reported_labels(
     let mut needed = needed_labels(&labels.effective, used_keys);
     // Only daemons with a table write these labels.
     if state.has_level(BLOCKS) {
+        let network_id = network;
         let network = state.networks.get(&network).map_or("", |network| &network.name);
         single::add_role(&mut needed, container, network, earlier);
         copy_label(&labels.effective, &mut needed, DATA_LABEL);
+        keep_marks(state, network_id, &container.id, &mut needed);
     }
 
     notes.extend(limits::cut_to_fit(state, name, &mut needed));
@@ -148,6 +151,15 @@ fn reported_labels(
         needed.clear();
     }
     needed
+}
+
+/// Adds the labels in which the host has recorded a container's past. A restart can give the container another endpoint.
+fn keep_marks(state: &State, network: NetworkId, container_id: &str, needed: &mut Labels) {
+    let own = state.endpoints_of_container(network, container_id).filter_map(|own| state.workload(own));
+
+    for workload in own.filter(|workload| workload.container_id.as_deref() == Some(container_id)) {
+        copy_label(&workload.labels, needed, LOST_LABEL);
+    }
 }
 
 /// Returns the keys of the labels that the selectors on each network use.

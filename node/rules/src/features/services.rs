@@ -2,6 +2,7 @@
 //! [candidates](crate::containers::candidates).
 //!
 //! - `labels`: the commands that labels cause
+//! - `holders`: the containers that hold a port, and the starts that fail on it
 //! - `projects`: the network and the backends of a port, where Compose projects meet
 //! - `warnings`: problems for `status`
 //! - `table`, `client`, `host`: rules that choose a backend, in a container and on a host
@@ -15,6 +16,7 @@
 pub(crate) mod client;
 mod flows;
 mod header_writes;
+mod holders;
 pub(crate) mod host;
 pub(crate) mod inbound;
 mod labels;
@@ -30,9 +32,10 @@ pub use self::client::sample_table;
 pub(crate) use self::flows::PortTarget;
 pub use self::flows::{Flow, Translations};
 pub use self::header_writes::{has_header_writes, without_header_writes};
+pub use self::holders::{PortCheck, blocked_starts, check_ports, port_losses};
 pub use self::host::{check_routes, is_port_of_runtime, wanted_ports};
 pub use self::inbound::{OVERFLOW_COUNTER, has_zones};
-pub use self::labels::{anticipate_ports, anticipate_ports_with_dead, declarations, declarations_with_dead, declarer};
+pub use self::labels::{anticipate_ports, declarations, declarer};
 #[doc(hidden)]
 pub use self::listeners::PortBackend;
 pub use self::overflows::{Overflows, TableUse};

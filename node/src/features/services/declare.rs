@@ -1,14 +1,12 @@
 //! Creates and removes the services, ports and movable addresses that labels declare. Only the leader does so.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::features::movable;
-use pontoon_rules::features::services::declarations_with_dead;
+use pontoon_rules::features::services::declarations;
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::Command;
-use pontoon_store::model::id::NodeId;
 use pontoon_store::model::state::State;
 use pontoon_store::rt::Instant;
 
@@ -25,8 +23,7 @@ pub(super) struct Declarer {
 impl Declarer {
     pub(super) async fn run(&mut self, member: &Member) -> Result<(), DaemonError> {
         let leads = member.store().live_leader() == Some(member.raft_id());
-        let dead = member.paths().dead_hosts();
-        let due = if leads { due_commands(&member.replica(), &dead) } else { Vec::new() };
+        let due = if leads { due_commands(&member.replica()) } else { Vec::new() };
 
         // A command that is no longer due loses its time.
         let before = std::mem::take(&mut self.waiting);
@@ -58,6 +55,6 @@ impl Declarer {
 }
 
 /// Returns the commands for services and movable addresses, each with its grace period.
-fn due_commands(state: &State, dead: &BTreeSet<NodeId>) -> Vec<(Command, Duration)> {
-    [declarations_with_dead(state, dead).commands, movable::declarations(state).commands].concat()
+fn due_commands(state: &State) -> Vec<(Command, Duration)> {
+    [declarations(state).commands, movable::declarations(state).commands].concat()
 }

@@ -59,8 +59,6 @@ pub(super) async fn run(
         // One more round follows the end of the need: it releases the ports, and wakes the other loops.
         if is_needed || was_needed {
             let dead = member.paths().dead_hosts();
-            member.containers.note_dead(&dead);
-
             let wanted = ports::wanted(&member.view(), member.node());
             let held = hold(wanted);
             let taken = held.iter().filter(|(_, is_held)| !**is_held).map(|(port, _)| *port).collect();

@@ -18,6 +18,7 @@ use super::Services;
 use super::declare::Declarer;
 use super::expose::end_unused_link;
 use super::facts::Round;
+use super::holders::PortGate;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::{PERIOD, Periodic};
@@ -43,6 +44,8 @@ impl Periodic for ServiceWriter {
         // Without a leader, a write would only wait for its deadline.
         let has_leader = self.member.store().live_leader().is_some();
         if has_leader {
+            // Without a leader, the view can have holders that their hosts have removed.
+            self.member.feature::<PortGate>().record_losses(&self.member).await?;
             self.declarer.run(&self.member).await?;
         }
         self.report_links(&held, has_leader).await?;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pontoon_proto::v1;
 use pontoon_rules::containers::table::Table;
-use pontoon_rules::containers::takeover::is_fixed;
+use pontoon_rules::containers::takeover::may_be_taken_over;
 use pontoon_rules::diagnosis::events::of_displacement;
 use pontoon_store::StoreSlot;
 use pontoon_store::model::id::NodeId;
@@ -62,12 +62,13 @@ impl HostTable<'_> {
         self.member.containers.has_asked.get_or_init(ask_all).await;
     }
 
-    /// Returns the nodes that may know a takeover from this node. Empty if this node has no fixed address.
+    /// Returns the nodes that may know a takeover from this node. Empty if this node has neither a fixed address nor a
+    /// published port.
     fn possible_takers(self) -> Vec<NodeId> {
         let dead = self.member.paths().dead_hosts();
         let state = self.member.view();
-        let has_fixed = state.endpoints_of_node(self.member.node).any(|own| is_fixed(&state, own));
-        if !has_fixed || !state.has_level(TAKEOVERS) {
+        let is_concerned = state.endpoints_of_node(self.member.node).any(|own| may_be_taken_over(&state, own));
+        if !is_concerned || !state.has_level(TAKEOVERS) {
             return Vec::new();
         }
 

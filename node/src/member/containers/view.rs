@@ -8,7 +8,7 @@ use std::sync::Arc;
 use parking_lot::MutexGuard;
 use pontoon_rules::containers::single::Roles;
 use pontoon_rules::containers::table::{Comparison, PastAddresses, Table};
-use pontoon_rules::features::services::anticipate_ports_with_dead;
+use pontoon_rules::features::services::anticipate_ports;
 use pontoon_store::model::id::{EndpointId, NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::report::{ReportContainers, Row};
@@ -61,8 +61,6 @@ struct Overlay<'a> {
     reports: &'a [ReportContainers],
     roles: &'a Roles,
     past: &'a PastAddresses,
-    /// Nodes whose host does not answer.
-    dead: &'a BTreeSet<NodeId>,
     draft_times: &'a [(NetworkId, Timestamp)],
 }
 
@@ -128,7 +126,6 @@ impl Containers {
             let mut holdings = tables.local.iter().flat_map(|table| table.holdings.values());
             cache.anticipates |= holdings.any(|holding| holding.declares(&replica));
             let roles = tables.roles.clone();
-            let dead = tables.dead.clone();
             let draft_times = Vec::from_iter(tables.local.iter().flat_map(|table| table.draft_times()));
             drop(tables);
 
@@ -142,7 +139,7 @@ impl Containers {
                 store,
                 &replica,
                 self.node,
-                &Overlay { reports: &reports, roles: &roles, past: &past, dead: &dead, draft_times: &draft_times },
+                &Overlay { reports: &reports, roles: &roles, past: &past, draft_times: &draft_times },
             );
         }
         (replica, cache)
@@ -235,7 +232,7 @@ impl ViewCache {
 
     /// Brings the copy up to date with the replica, and lays this host's knowledge over the copy.
     fn update(&mut self, store: &Store, replica: &State, me: NodeId, overlay: &Overlay<'_>) {
-        let Overlay { reports, roles, past, dead, draft_times } = *overlay;
+        let Overlay { reports, roles, past, draft_times } = *overlay;
         let has_overlay =
             !reports.is_empty() || !roles.overruled(replica, me).is_empty() || !past.of_drafts(replica, me).is_empty();
         self.differs = has_overlay || self.anticipates;
@@ -267,7 +264,7 @@ impl ViewCache {
 
         // A port must stay open between the report of its container and the leader's command.
         if self.anticipates {
-            let changed = anticipate_ports_with_dead(&mut copy, me, dead);
+            let changed = anticipate_ports(&mut copy, me);
             self.anticipates = !changed.is_empty();
             self.differs = self.anticipates || has_overlay;
             self.overlaid.extend(changed);

@@ -32,6 +32,13 @@ pub(super) struct Members {
 impl Shop {
     /// Runs `compose up`. `settings` are further keys of the network, in YAML.
     pub(super) fn up(cluster: &Cluster, host: usize, name: &str, settings: &str) -> Result<Self> {
+        let shop = Self::write(cluster, host, name, settings)?;
+        shop.project.run("up -d")?;
+        Ok(shop)
+    }
+
+    /// Writes the file of [`Self::up`].
+    pub(super) fn write(cluster: &Cluster, host: usize, name: &str, settings: &str) -> Result<Self> {
         let number = host + 1;
         let file = format!(
             "services:
@@ -57,8 +64,17 @@ networks:
         let engine = cluster.engine(host);
         let version = if engine.version()?.starts_with("20.") { ComposeVersion::Two } else { ComposeVersion::Newest };
         let project = Project::with_file(version, engine, name, &file)?;
-        project.run("up -d")?;
         Ok(Self { project, network: format!("{name}_default"), host })
+    }
+
+    /// Checks that `compose up` fails, because a container has the port.
+    pub(super) fn is_refused_for(&self, holder: &str) -> Result<()> {
+        let error = format!("{:#}", self.project.run("up -d").err().context("the project has started")?);
+        ensure!(
+            error.contains(&format!("port {PUBLISHED}/tcp is already allocated")) && error.contains(holder),
+            "{error}"
+        );
+        Ok(())
     }
 
     fn container(&self, service: &str) -> String {

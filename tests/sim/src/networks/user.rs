@@ -124,8 +124,8 @@ impl User {
         docker.run(container, &deployment.name, labels).await
     }
 
-    /// Accepts a failure for an explicit subnet or VNI, and if the daemon has ended during the command. A changed
-    /// setting, a rewound replica and a host's first addresses on a network of the log need a majority.
+    /// Accepts a failure for an explicit subnet or VNI, for a taken port, and if the daemon has ended during the command.
+    /// A changed setting, a rewound replica and a host's first addresses on a network of the log need a majority.
     fn judge(&self, deployment: &Deployment, begun: Instant, why: &str) {
         let Self { world, host } = self;
         let name = &deployment.name;
@@ -144,7 +144,9 @@ impl User {
         let needs_majority = changes_policy || is_newcomer || host.is_rewound();
         let may_lack_majority = world.hosts.iter().any(|any| any.has_failed_since(begun - RETURN_TIME));
 
-        if deployment.is_explicit() || host.has_restarted_since(begun) || (needs_majority && may_lack_majority) {
+        let is_taken = deployment.is_explicit() || why.contains("is already allocated");
+
+        if is_taken || host.has_restarted_since(begun) || (needs_majority && may_lack_majority) {
             world.notes.count("refused deployments");
         } else {
             let link = if host.is_cut_off() { "cut-off" } else { "connected" };

@@ -13,13 +13,15 @@ use pontoon_model::service::{CreateService, RemoveService, VirtualService};
 use pontoon_model::state::{ObjectKey, State};
 use pontoon_proto::ShellCommand;
 
-use self::ports::Wish;
+use self::ports::Request;
+use super::holders::Ports;
 use super::projects::{may_carry_ports, port_networks};
 use crate::cluster::notice::Notice;
 use crate::containers::compose;
 use crate::containers::declarations::{Comparison, Declarations, GRACE};
 use crate::containers::labels::keys::{PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
 use crate::containers::labels::meaning::{Parsed, parse, selector_of_service};
+use crate::containers::published::lost_ports;
 use crate::containers::workloads::{describe, labelled, on_all_networks};
 
 /// Describes a container whose label declares a service of this name.
@@ -32,22 +34,18 @@ pub fn declarer(state: &State, service: &VirtualService) -> Option<String> {
 
 /// Compares the labels of all containers, running or stopped, with the services.
 pub fn declarations(state: &State) -> Declarations {
-    declarations_with_dead(state, &BTreeSet::new())
-}
-
-/// Returns the [`declarations`] while the hosts of the `dead` nodes do not answer.
-#[doc(hidden)]
-pub fn declarations_with_dead(state: &State, dead: &BTreeSet<NodeId>) -> Declarations {
-    compare(state, dead).into_declarations()
+    compare(state).into_declarations()
 }
 
 /// Returns the [`declarations`] with the evidence and the cure of each warning.
-pub(super) fn compare(state: &State, dead: &BTreeSet<NodeId>) -> Comparison {
+pub(super) fn compare(state: &State) -> Comparison {
     let services: BTreeMap<_, _> =
         state.services.values().map(|service| ((service.network, service.name.as_str()), service)).collect();
     let mut found = Comparison::default();
     let mut declared = BTreeSet::new();
-    let mut wishes = BTreeMap::<Port, Vec<Wish<'_>>>::new();
+    let mut requests = BTreeMap::<Port, Vec<Request<'_>>>::new();
+    let mut lost = Vec::new();
+    let holders = Ports::of(state);
 
     for (endpoint, labels) in labelled(state) {
         let Parsed { service: name, ports, problems } = parse(labels);
@@ -72,8 +70,11 @@ pub(super) fn compare(state: &State, dead: &BTreeSet<NodeId>) -> Comparison {
         if !service.selector.matches(&endpoint.name, &endpoint.aliases, labels) {
             found.warn(state, endpoint, Some(service), not_selected(state, service));
         } else if found.check_port_network(state, endpoint, labels) {
+            let recorded = lost_ports(labels);
             for port in ports {
-                wishes.entry(port.port).or_default().push(Wish { endpoint, labels, service, port });
+                let is_lost = recorded.contains(&port.port) || holders.is_taken_over(endpoint.id, port.port);
+                let list = if is_lost { &mut lost } else { requests.entry(port.port).or_default() };
+                list.push(Request { endpoint, labels, service, port });
             }
         }
     }
@@ -85,23 +86,17 @@ pub(super) fn compare(state: &State, dead: &BTreeSet<NodeId>) -> Comparison {
         }
     }
 
-    found.add_ports(state, wishes, dead);
+    found.add_ports(state, requests, lost);
     found
 }
 
 /// Publishes the ports of node `me`'s labels in its view, as the leader will. Returns the keys of the changed objects.
 pub fn anticipate_ports(view: &mut State, me: NodeId) -> BTreeSet<ObjectKey> {
-    anticipate_ports_with_dead(view, me, &BTreeSet::new())
-}
-
-/// Works like [`anticipate_ports`] while the hosts of the `dead` nodes do not answer.
-#[doc(hidden)]
-pub fn anticipate_ports_with_dead(view: &mut State, me: NodeId, dead: &BTreeSet<NodeId>) -> BTreeSet<ObjectKey> {
     let mut changed = BTreeSet::new();
 
     // A port leaves its old service in the first round, and reaches its new service in the second.
     for _ in 0..2 {
-        for (command, grace) in compare(view, dead).commands {
+        for (command, grace) in compare(view).commands {
             if grace.is_zero() && may_anticipate(view, me, &command) {
                 changed.extend(view.anticipate(&command));
             }
@@ -117,7 +112,7 @@ fn may_anticipate(view: &State, me: NodeId, command: &Command) -> bool {
         Command::PublishPorts(new) => {
             let workloads = view.reported_endpoints(new.network, me).filter_map(|own| view.workload(own));
             let own: BTreeSet<Port> =
-                workloads.flat_map(|workload| parse(&workload.labels).ports).map(|wish| wish.port).collect();
+                workloads.flat_map(|workload| parse(&workload.labels).ports).map(|requested| requested.port).collect();
             new.ports.iter().all(|published| own.contains(&published.port))
         }
         _ => false,

@@ -15,13 +15,14 @@ use crate::containers::candidates::{Backend, with_last_resort};
 use crate::containers::compose;
 use crate::containers::labels::keys::{PUBLISH_LABEL, PUBLISH_NETWORK_LABEL, SERVICE_LABEL};
 use crate::containers::labels::lists;
+use crate::containers::published::lost_ports;
 use crate::containers::workloads::{describe, on_all_networks};
 
 /// Cure for a service or a port without a ready backend.
 const BACKENDS_CURE: &str = "make a backend ready; pontoon service inspect shows the state of each one";
 
 /// Returns the networks that may carry a container's ports, the best one first. On a network outside the container's
-/// project, a second project can take the port over, as in a blue-green deployment.
+/// project, a second project can share the port, as in a blue-green deployment.
 pub(super) fn port_networks<'a>(state: &'a State, endpoint: &'a Endpoint, labels: &Labels) -> Vec<&'a Network> {
     let project = compose::project(labels);
     let mut networks = networks_of(state, endpoint);
@@ -36,7 +37,7 @@ pub(super) fn port_networks<'a>(state: &'a State, endpoint: &'a Endpoint, labels
 
 /// Returns the networks of a container. An engine lists a container on all its networks before the first endpoint
 /// exists.
-fn networks_of<'a>(state: &'a State, endpoint: &'a Endpoint) -> Vec<&'a Network> {
+pub(super) fn networks_of<'a>(state: &'a State, endpoint: &'a Endpoint) -> Vec<&'a Network> {
     let attached: BTreeSet<_> = on_all_networks(state, endpoint).map(|own| own.network).collect();
     let is_listed = |network: &Network| {
         let Some(in_engine) = state.engine_networks.get(&(network.id, endpoint.node)) else { return false };
@@ -74,6 +75,7 @@ fn projects_with_port<'a>(published: &PublishedPort, backends: &[Backend<'a>]) -
     // The replicas of a project have the same label, and the set lets that label be parsed once.
     let lists_of_projects: BTreeSet<(&str, &String)> = backends
         .iter()
+        .filter(|backend| !lost_ports(backend.labels).contains(&published.port))
         .filter_map(|backend| compose::project(backend.labels).zip(backend.labels.get(PUBLISH_LABEL)))
         .collect();
 
@@ -104,6 +106,12 @@ pub(super) fn unready(state: &State, refusal: &str, best: &Backend<'_>) -> Notic
     Notice::new(format!("{refusal}, and the best one is {}: {reason}", describe(state, best.endpoint)), cure)
 }
 
+/// Returns the command after which several projects may share a service and its ports.
+pub(super) fn sharing_command(state: &State, service: &VirtualService) -> Option<ShellCommand> {
+    let command = ShellCommand::new("pontoon service create").arg(&service.name);
+    Some(command.option("--network", &state.networks.get(&service.network)?.name).option("--select", &service.selector))
+}
+
 /// Returns the warning about a declared service with running containers of several projects.
 pub(super) fn mixture(state: &State, service: &VirtualService, backends: &[Backend<'_>]) -> Option<Notice> {
     let running = backends.iter().filter(|backend| backend.endpoint.is_up());
@@ -113,10 +121,7 @@ pub(super) fn mixture(state: &State, service: &VirtualService, backends: &[Backe
     }
 
     let names: Vec<String> = projects.iter().map(|project| format!("{project:?}")).collect();
-    let confirm = ShellCommand::new("pontoon service create")
-        .arg(&service.name)
-        .option("--network", &state.networks.get(&service.network)?.name)
-        .option("--select", &service.selector);
+    let confirm = sharing_command(state, service)?;
 
     Some(Notice::new(
         format!("mixes the Compose projects {}", names.join(", ")),

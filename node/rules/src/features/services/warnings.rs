@@ -24,7 +24,7 @@ use crate::containers::workloads::describe;
 /// containers of some networks only.
 #[doc(hidden)]
 pub fn notices(state: &State, facts: &ContainerFacts, is_partial: bool) -> Vec<(Option<ServiceId>, Notice)> {
-    let mut found = compare(state, &facts.dead).notices;
+    let mut found = compare(state).notices;
 
     let networks: BTreeSet<NetworkId> = state.services.keys().map(|(network, _)| *network).collect();
     for network in networks {

@@ -2,12 +2,14 @@
 
 use pontoon_model::command::Command;
 use pontoon_model::object::{EngineContainer, Labels};
+use pontoon_model::port::Port;
 
 use super::*;
 use crate::containers::compose::PROJECT;
 use crate::containers::labels::keys::PUBLISH_NETWORK_LABEL;
 use crate::containers::labels::meaning::selector_of_service;
-use crate::features::services::{declarations, declarer};
+use crate::containers::published::{lost_ports, with_lost_ports};
+use crate::features::services::{blocked_starts, check_ports, declarations, declarer, port_losses};
 
 /// Returns a state with the declared services `web` and `api`: ids 1 and 2 on `net1`, 3 and 4 on `shop_back`.
 fn two_networks() -> State {
@@ -209,4 +211,120 @@ fn a_mixture_of_projects_is_a_warning_until_a_user_creates_the_service() {
 
     service(&mut state, 1).declared = false;
     assert_eq!(problems(&state), [""; 0]);
+}
+
+/// Returns a state in which container 1 of the project `shop` has port 80 for the service `web` on `net1`.
+fn with_holder() -> State {
+    let mut state = two_networks();
+    service(&mut state, 1).published = vec![PublishedPort { declared: true, ..published("80") }];
+    connect(&mut state, 1, 1, labels("web", "80"));
+    state
+}
+
+fn of_project(project: &str, service: &str, ports: &str) -> Labels {
+    let mut given = labels(service, ports);
+    given.insert(PROJECT.into(), project.into());
+    given.retain(|_, value| !value.is_empty());
+    given
+}
+
+/// Returns the refusal of a start; empty if the container may start.
+fn refusal(state: &State, endpoint: &Endpoint) -> String {
+    check_ports(state, endpoint, false).refusal.map(|notice| notice.to_string()).unwrap_or_default()
+}
+
+#[test]
+fn a_start_fails_on_the_port_of_another_service_or_project() {
+    for (network, given, expected) in [
+        (1, labels("web", "80"), None),
+        (1, labels("web", "80:81"), None),
+        (1, of_project("", "web", "80"), None),
+        (1, labels("api", "80/udp, 81"), None),
+        (1, labels("api", "79-81"), Some("port 80/tcp is already allocated: container c1 on node node1 has it")),
+        (2, labels("web", "80"), Some("for service web.net1; use another port")),
+        (2, of_project("staging", "web", "80"), Some("or remove the containers that have the port")),
+        (1, of_project("staging", "web", "80"), Some("`pontoon service create web --network net1 --select")),
+    ] {
+        let mut state = with_holder();
+        let new = connect(&mut state, 2, network, given).clone();
+
+        let found = refusal(&state, &new);
+        assert!(expected.map_or(found.is_empty(), |words| found.contains(words)), "{expected:?}: {found}");
+        assert_eq!(blocked_starts(&state).iter().any(|(own, _)| own.id == new.id), expected.is_some());
+    }
+}
+
+#[test]
+fn two_projects_share_a_port_in_the_service_of_a_command() {
+    let mut state = with_holder();
+    service(&mut state, 1).declared = false;
+    let new = connect(&mut state, 2, 1, of_project("green", "web", "80")).clone();
+
+    assert_eq!(refusal(&state, &new), "");
+}
+
+#[test]
+fn projects_that_share_a_port_already_keep_it_while_they_run() {
+    let mut state = with_holder();
+    connect(&mut state, 2, 1, of_project("green", "web", "80"));
+
+    assert_eq!(port_losses(&state, ME), []);
+    assert_eq!(blocked_starts(&state).len(), 2);
+}
+
+#[test]
+fn a_stopped_container_keeps_its_port_and_starts_beside_a_label_without_effect() {
+    let mut state = with_holder();
+    let holder = state.endpoints.values_mut().next().unwrap();
+    holder.state = EndpointState::Stopped;
+    let holder = holder.clone();
+    let new = connect(&mut state, 2, 2, of_project("staging", "web", "80")).clone();
+
+    assert!(refusal(&state, &new).contains("the stopped container c1"));
+    assert!(check_ports(&state, &new, false).is_provisional, "the engine may just have removed the holder");
+    assert_eq!(refusal(&state, &holder), "");
+}
+
+#[test]
+fn a_stopped_container_gets_no_free_port() {
+    let mut state = two_networks();
+    connect(&mut state, 1, 1, labels("web", "80")).state = EndpointState::Stopped;
+
+    assert_eq!(decisions(&state), [""; 0]);
+}
+
+#[test]
+fn of_two_starts_at_once_only_the_one_that_the_leader_chooses_passes() {
+    let mut state = two_networks();
+    let starts = [(1, "web"), (2, "api")].map(|(id, name)| connect(&mut state, id, 1, labels(name, "80")).clone());
+    assert!(starts.iter().all(|start| check_ports(&state, start, false).is_provisional));
+
+    service(&mut state, 2).published = vec![PublishedPort { declared: true, ..published("80") }];
+    let checks = starts.map(|start| check_ports(&state, &start, false));
+    assert_eq!(checks.map(|check| (check.refusal.is_some(), check.is_provisional)), [(true, false), (false, false)]);
+}
+
+#[test]
+fn a_port_without_known_holders_is_taken_for_a_command_and_on_an_observer() {
+    for (declared, is_partial, is_taken) in [(false, false, true), (true, true, true), (true, false, false)] {
+        let mut state = two_networks();
+        service(&mut state, 1).published = vec![PublishedPort { declared, ..published("80") }];
+        let new = connect(&mut state, 2, 2, labels("web", "80")).clone();
+
+        assert_eq!(check_ports(&state, &new, is_partial).refusal.is_some(), is_taken, "{declared} {is_partial}");
+    }
+}
+
+#[test]
+fn a_container_loses_only_the_taken_ports_unless_their_list_is_too_long() {
+    let mut state = two_networks();
+    let own = connect(&mut state, 1, 1, labels("web", "1000-1400, 1000-1400/udp")).clone();
+    let ports = |list: &str| lost_ports(&[("lost-ports.pontoon".into(), list.into())].into());
+    let recorded = |lost: &BTreeSet<Port>| lost_ports(&with_lost_ports(&state, &own, lost).unwrap().labels);
+
+    let some = ports("1000-1300, 1302, 1001-1300/udp");
+    assert_eq!(recorded(&some), some);
+
+    let scattered = some.into_iter().filter(|port| port.number % 2 == 0).collect();
+    assert_eq!(recorded(&scattered).len(), 802);
 }

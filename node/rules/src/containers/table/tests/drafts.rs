@@ -6,7 +6,8 @@ use pontoon_model::object::{EndpointState, EngineSpec};
 use pontoon_model::service::VirtualService;
 
 use super::*;
-use crate::features::services::{anticipate_ports, declarations, declarations_with_dead};
+use crate::containers::takeover::DeadHost;
+use crate::features::services::{anticipate_ports, check_ports, declarations, port_losses};
 
 impl Site {
     /// Returns a site whose network is the second host's draft `shop`.
@@ -262,49 +263,100 @@ impl Site {
         endpoint
     }
 
-    /// Lets the leader follow the labels while some hosts are dead. Returns the network of each published port.
-    fn publishers(&mut self, dead: &[NodeId]) -> Vec<NetworkId> {
+    /// Lets the leader follow the labels. Returns the network of each published port.
+    fn publishers(&mut self) -> Vec<NetworkId> {
         for _ in 0..3 {
-            for (command, _) in declarations_with_dead(&self.world.state, &dead.iter().copied().collect()).commands {
+            // A service outlasts its ports by minutes.
+            let commands = declarations(&self.world.state).commands.into_iter().map(|(command, _)| command);
+            for command in commands.filter(|command| !matches!(command, Command::RemoveService(_))) {
                 self.world.ok(command);
             }
         }
         self.world.state.published().map(|(service, _)| service.network).collect()
     }
 
-    /// Returns a site on which the project `old` has a port, and a project on the second host wants it too.
-    fn with_two_projects(project: &str) -> (Self, [Endpoint; 2]) {
+    /// Returns a site on which the project `old` of the first host has a port.
+    fn with_old_project() -> (Self, Endpoint) {
         let mut site = Self::new(2, "10.0.0.0/24");
         let old = site.serve_project(0, "old");
-        site.publishers(&[]);
+        assert_eq!(site.publishers(), [old.network]);
+        (site, old)
+    }
 
-        site.draft();
-        let new = site.serve_project(1, project);
-        assert_eq!(site.publishers(&[]), [old.network]);
-        (site, [old, new])
+    /// Lets a host record and report the ports that its containers have lost. Returns the number of these containers.
+    fn record_losses(&mut self, host: usize) -> usize {
+        let losses = port_losses(&self.world.state, self.nodes[host]);
+        for workload in &losses {
+            self.step(host, Event::Labelled(workload.clone()));
+        }
+        self.report(host);
+        losses.len()
     }
 }
 
 #[test]
-fn a_renamed_project_takes_a_port_from_a_dead_host_and_keeps_it() {
-    for (project, takes_over) in [("new", true), ("old", false)] {
-        let (mut site, [old, new]) = Site::with_two_projects(project);
-        assert_eq!(site.publishers(&[old.node, new.node]), [old.network]);
+fn a_container_that_runs_without_its_port_never_gets_the_port() {
+    let (mut site, old) = Site::with_old_project();
+    let old_network = site.network.clone();
+    site.draft();
+    site.serve_project(1, "staging");
+    assert_eq!(site.publishers(), [old.network]);
+    assert_eq!([site.record_losses(1), site.record_losses(1)], [1, 0]);
 
-        let holder = if takes_over { new.network } else { old.network };
-        assert_eq!(site.publishers(&[old.node]), [holder]);
-        assert_eq!(site.publishers(&[]), [holder]);
-    }
+    site.network = old_network;
+    assert_eq!(site.record_losses(0), 0);
+    site.remove(0, &old);
+    site.report(0);
+    assert_eq!(site.publishers(), []);
+
+    let warnings = declarations(&site.world.state).warnings;
+    assert!(warnings.len() == 1 && warnings[0].text.ends_with("restart the container to publish the port"));
 }
 
 #[test]
-fn a_renamed_project_keeps_a_port_that_it_has_opened_without_a_majority() {
-    let (mut site, [_, new]) = Site::with_two_projects("new");
+fn a_takeover_frees_the_port_without_a_majority_and_the_old_host_does_not_get_it_back() {
+    let (mut site, old) = Site::with_old_project();
+    let old_network = site.network.clone();
+    site.draft();
+    let new_network = site.network.clone();
+    let new = site.serve(1);
+
+    let refusal = |site: &Site| {
+        let view = site.view_with_ports(1);
+        check_ports(&view, &view.endpoints[&new.id], false).refusal
+    };
+    assert!(refusal(&site).unwrap().cure.contains("`pontoon node takeover n1`"));
+
+    let state = &site.world.state;
+    let takeovers = DeadHost::new(state, new.node, &state.nodes[&old.node]).takeovers(&[], true, None).unwrap();
+    let context = site.context(1, &site.world.state);
+    site.tables[1].take_over(context, &takeovers);
+    assert_eq!(refusal(&site), None);
+
     let open = ["8080/tcp".parse().unwrap()].into();
     let ports = ReportPorts { network: new.network, node: new.node, ifname: "link".into(), open, taken: [].into() };
-
     let context = site.context(1, &site.world.state);
     site.tables[1].declare_link(context, ports).unwrap();
-    site.report(1);
-    assert_eq!(site.publishers(&[]), [new.network]);
+
+    // The old host boots, and its container starts with another address before the log has the takeover.
+    site.network = old_network.clone();
+    site.stop(0, &old);
+    site.serve_project(0, "old");
+
+    for network in [new_network, old_network] {
+        site.network = network;
+        site.report(1);
+    }
+    assert_eq!(port_losses(&site.world.state, new.node), []);
+    assert_eq!(site.publishers(), [new.network]);
+    assert_eq!(site.record_losses(0), 1);
+}
+
+#[test]
+fn a_takeover_leaves_the_containers_alone_whose_port_the_taker_has_too() {
+    let (mut site, old) = Site::with_old_project();
+    let new = site.serve_project(1, "old");
+
+    let state = &site.world.state;
+    assert_eq!(DeadHost::new(state, new.node, &state.nodes[&old.node]).takeovers(&[], true, None), Ok(Vec::new()));
 }

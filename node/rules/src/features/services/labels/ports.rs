@@ -12,56 +12,31 @@ use pontoon_model::state::State;
 use pontoon_proto::ShellCommand;
 
 use crate::cluster::notice::Notice;
-use crate::containers::compose::project;
 use crate::containers::declarations::Comparison;
 use crate::containers::labels::keys::PUBLISH_LABEL;
 use crate::containers::workloads::describe;
 use crate::features::services::projects::port_networks;
 
-/// Time for which a port stays published after its last container, unless a running container waits for it.
+/// Time for which a port stays published after its last container, unless another container starts with the port.
 const PORT_GRACE: Duration = Duration::from_secs(5);
 /// Time for which a free port waits for its service on a better network of the container.
 const BETTER_NETWORK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A port that the label of a container asks for.
-pub(super) struct Wish<'a> {
+pub(super) struct Request<'a> {
     pub(super) endpoint: &'a Endpoint,
     pub(super) labels: &'a Labels,
     pub(super) service: &'a VirtualService,
     pub(super) port: PublishedPort,
 }
 
-impl Wish<'_> {
+impl Request<'_> {
     fn leads_to(&self, service: &VirtualService, target: u16) -> bool {
         self.service.id == service.id && self.port.target == target
     }
-
-    /// Returns whether one of the `others` comes from this project under a new name, and takes the port over.
-    fn gives_way(&self, state: &State, others: &[Self], dead: &BTreeSet<NodeId>) -> bool {
-        let is_renamed = |new: &&Self| {
-            new.service.name == self.service.name
-                && new.service.network != self.service.network
-                && project(new.labels) != project(self.labels)
-        };
-        let runs = |new: &&Self| new.endpoint.is_up() && !dead.contains(&new.endpoint.node);
-
-        // The log learns of a takeover without a majority when the old host is back, and the open port is the evidence.
-        // The old host's link still has the port too, so only the younger service counts.
-        let has_taken_over = |new: &Self| {
-            let link = state.host_links.get(&(new.service.network, new.endpoint.node));
-            link.is_some_and(|link| link.open.contains(&new.port.port))
-                && (new.service.created, new.service.id) > (self.service.created, self.service.id)
-        };
-
-        others
-            .iter()
-            .filter(is_renamed)
-            .filter(runs)
-            .any(|new| dead.contains(&self.endpoint.node) || has_taken_over(new))
-    }
 }
 
-/// The reason why adjacent ports of a container do not get their wish.
+/// The reason why adjacent ports of a container are not published as requested.
 struct Problem<'a> {
     endpoint: &'a Endpoint,
     service: &'a VirtualService,
@@ -75,32 +50,33 @@ struct Problem<'a> {
 struct Problems<'a>(BTreeMap<(Port, EndpointId), Problem<'a>>);
 
 impl<'a> Problems<'a> {
-    fn add(&mut self, wish: &Wish<'a>, notice: Notice) {
-        let Wish { endpoint, service, .. } = *wish;
-        let port = wish.port.port;
+    fn add(&mut self, request: &Request<'a>, notice: Notice) {
+        let Request { endpoint, service, .. } = *request;
+        let port = request.port.port;
 
         // A problem of the preceding port grows into a range, and keeps its notice.
         let preceding = self.0.remove(&(Port { number: port.number - 1, ..port }, endpoint.id));
         self.0.insert((port, endpoint.id), preceding.unwrap_or(Problem { endpoint, service, first: port, notice }));
     }
 
-    /// Adds the wishes that conflict with a published port. `met`: the wishes that the port fulfils.
+    /// Adds the requests that conflict with a published port. `met`: the requests that the port fulfils.
     fn add_conflicts(
         &mut self,
         state: &State,
         service: &VirtualService,
         published: &PublishedPort,
-        met: &[Wish<'a>],
-        unmet: &[Wish<'a>],
+        met: &[Request<'a>],
+        unmet: &[Request<'a>],
     ) {
         // A container on several networks needs its port on one network only.
-        let identity = |wish: &Wish<'_>| (wish.endpoint.node, wish.endpoint.name.clone(), wish.port.target);
+        let identity =
+            |request: &Request<'_>| (request.endpoint.node, request.endpoint.name.clone(), request.port.target);
         let served: BTreeSet<_> = met.iter().map(identity).collect();
 
-        for wish in unmet.iter().filter(|wish| !served.contains(&identity(wish))) {
+        for request in unmet.iter().filter(|request| !served.contains(&identity(request))) {
             let name = state.full_name(service);
             let cure = match met.first().filter(|_| published.declared) {
-                Some(_) if wish.service.name == service.name && wish.service.id != service.id => {
+                Some(_) if request.service.name == service.name && request.service.id != service.id => {
                     format!("connect the container to the network of {name}")
                 }
                 Some(older) => format!("change the label of {}", describe(state, older.endpoint)),
@@ -108,33 +84,65 @@ impl<'a> Problems<'a> {
             };
 
             let notice = Notice::new(
-                format!("label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}", wish.port),
+                format!("label {PUBLISH_LABEL}={} has no effect: service {name} publishes {published}", request.port),
                 format!("use another port, or {cure}"),
             );
-            self.add(wish, notice);
+            self.add(request, notice);
+        }
+    }
+
+    /// Adds the ports that running containers have lost.
+    fn add_lost(&mut self, state: &State, mut lost: Vec<Request<'a>>) {
+        let publishers: BTreeMap<Port, &VirtualService> =
+            state.published().map(|(service, published)| (published.port, service)).collect();
+        let mut listed = BTreeSet::new();
+
+        lost.sort_by_key(|request| request.port.port);
+        for request in lost.iter().filter(|request| request.endpoint.is_up()) {
+            // A container gets one warning, not one for each of its networks.
+            if !listed.insert((request.endpoint.node, &request.endpoint.name, request.port.port)) {
+                continue;
+            }
+
+            let (why, cure) = match publishers.get(&request.port.port) {
+                Some(service) => (
+                    format!("service {} has the port for other containers", state.full_name(service)),
+                    "use another port, or restart the container when the port is free",
+                ),
+                None => ("another service has had the port".to_owned(), "restart the container to publish the port"),
+            };
+            self.add(
+                request,
+                Notice::new(format!("label {PUBLISH_LABEL}={} has no effect: {why}", request.port), cure),
+            );
         }
     }
 }
 
 impl Comparison {
-    /// Adds the commands and warnings for all ports. A published port stays while any container asks for the port,
-    /// unless a renamed project has taken over from a `dead` host.
-    pub(super) fn add_ports(
+    /// Adds the commands and warnings for all ports. A published port stays while any container asks for the port.
+    /// The `lost` ports only cause warnings.
+    pub(super) fn add_ports<'a>(
         &mut self,
         state: &State,
-        mut wishes: BTreeMap<Port, Vec<Wish<'_>>>,
-        dead: &BTreeSet<NodeId>,
+        mut requests: BTreeMap<Port, Vec<Request<'a>>>,
+        lost: Vec<Request<'a>>,
     ) {
         let mut problems = Problems::default();
+        problems.add_lost(state, lost);
 
         for (service, published) in state.published() {
-            let is_met = |wish: &Wish<'_>| wish.leads_to(service, published.target);
-            let (met, unmet): (Vec<_>, Vec<_>) = wishes.remove(&published.port).into_iter().flatten().partition(is_met);
+            let is_met = |request: &Request<'_>| request.leads_to(service, published.target);
+            let (met, unmet): (Vec<_>, Vec<_>) =
+                requests.remove(&published.port).into_iter().flatten().partition(is_met);
 
-            if published.declared && met.iter().all(|wish| wish.gives_way(state, &unmet, dead)) {
+            if published.declared && met.is_empty() {
                 let ports = [published.port].into();
                 let removal = UnpublishPorts { network: service.network, service: service.id, ports, declared: true };
-                let grace = if unmet.iter().any(|wish| wish.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
+
+                // As with Docker, a container that starts on an unused port gets the port at once.
+                let grace =
+                    if unmet.iter().any(|request| request.endpoint.is_up()) { Duration::ZERO } else { PORT_GRACE };
                 self.add_port_command(Command::UnpublishPorts(removal), grace);
                 continue;
             }
@@ -143,9 +151,9 @@ impl Comparison {
             problems.add_conflicts(state, service, published, &met, &unmet);
         }
 
-        // Only the wishes for ports that no service publishes are left.
-        for wishes in wishes.values() {
-            self.add_free_port(state, wishes, dead);
+        // Only the requests for ports that no service publishes are left.
+        for requests in requests.values() {
+            self.add_free_port(state, requests);
         }
 
         for ((last, _), Problem { endpoint, service, first, mut notice }) in problems.0 {
@@ -162,17 +170,18 @@ impl Comparison {
         state: &State,
         service: &VirtualService,
         published: &PublishedPort,
-        met: &[Wish<'a>],
+        met: &[Request<'a>],
         problems: &mut Problems<'a>,
     ) {
-        let follows_labels = published.declared && met.iter().any(|wish| wish.endpoint.is_up());
-        let addresses = if follows_labels { wished_addresses(met.iter()) } else { published.addresses.clone() };
+        let follows_labels = published.declared && met.iter().any(|request| request.endpoint.is_up());
+        let addresses = if follows_labels { requested_addresses(met.iter()) } else { published.addresses.clone() };
         let wanted = PublishedPort { addresses, ..published.clone() };
 
-        let is_overruled = |wish: &&Wish<'_>| {
-            !has_wildcard(&wish.port) && (has_wildcard(&wanted) || !wanted.addresses.covers_all(&wish.port.addresses))
+        let is_overruled = |request: &&Request<'_>| {
+            !has_wildcard(&request.port)
+                && (has_wildcard(&wanted) || !wanted.addresses.covers_all(&request.port.addresses))
         };
-        for wish in met.iter().filter(is_overruled) {
+        for request in met.iter().filter(is_overruled) {
             let name = state.full_name(service);
             let cure = match published.declared {
                 true => "name an address in the labels of all its containers".to_owned(),
@@ -183,11 +192,11 @@ impl Comparison {
                 format!(
                     "label {PUBLISH_LABEL}={} does not decide the port's addresses: service {name} publishes \
                      {wanted}",
-                    wish.port
+                    request.port
                 ),
                 cure,
             );
-            problems.add(wish, notice);
+            problems.add(request, notice);
         }
 
         if wanted != *published {
@@ -209,10 +218,14 @@ impl Comparison {
         self.commands.push((command, delay));
     }
 
-    /// Gives a free port to the container of the first wish that does not give way, on its best network.
-    fn add_free_port(&mut self, state: &State, wishes: &[Wish<'_>], dead: &BTreeSet<NodeId>) {
-        let first = wishes.iter().find(|wish| !wish.gives_way(state, wishes, dead));
-        let Some(Wish { endpoint, labels, service, port }) = first else { return };
+    /// Gives a free port to a running container, on its best network. A container that still starts comes last, because
+    /// its start can fail.
+    fn add_free_port(&mut self, state: &State, requests: &[Request<'_>]) {
+        let first = requests
+            .iter()
+            .filter(|request| request.endpoint.is_up())
+            .min_by_key(|request| !request.endpoint.is_placed());
+        let Some(Request { endpoint, labels, service, port }) = first else { return };
         if state.needs_port(port.port) {
             let notice = Notice::new(
                 format!("label {PUBLISH_LABEL}={port} has no effect: pontoond needs the port"),
@@ -221,15 +234,17 @@ impl Comparison {
             return self.warn(state, endpoint, Some(service), notice);
         }
 
-        let is_own = |wish: &&Wish<'_>| wish.endpoint.node == endpoint.node && wish.endpoint.name == endpoint.name;
+        let is_own =
+            |request: &&Request<'_>| request.endpoint.node == endpoint.node && request.endpoint.name == endpoint.name;
         for (rank, network) in port_networks(state, endpoint, labels).into_iter().enumerate() {
-            let Some(wish) = wishes.iter().filter(is_own).find(|wish| wish.service.network == network.id) else {
+            let Some(request) = requests.iter().filter(is_own).find(|request| request.service.network == network.id)
+            else {
                 continue;
             };
 
-            let alike = wishes.iter().filter(|other| other.leads_to(wish.service, wish.port.target));
-            let ports = vec![PublishedPort { addresses: wished_addresses(alike), ..wish.port.clone() }];
-            let publication = PublishPorts { network: network.id, service: wish.service.id, ports };
+            let alike = requests.iter().filter(|other| other.leads_to(request.service, request.port.target));
+            let ports = vec![PublishedPort { addresses: requested_addresses(alike), ..request.port.clone() }];
+            let publication = PublishPorts { network: network.id, service: request.service.id, ports };
 
             let delay = if rank == 0 { Duration::ZERO } else { BETTER_NETWORK_TIMEOUT };
             return self.add_port_command(Command::PublishPorts(publication), delay);
@@ -237,19 +252,19 @@ impl Comparison {
     }
 }
 
-/// Returns the addresses of all wishes, because the containers of each host can name that host's address. A stopped
+/// Returns the addresses of all requests, because the containers of each host can name that host's address. A stopped
 /// container must not open a running one. So a stopped container keeps only its named addresses, and only on a host
 /// without a running container.
-fn wished_addresses<'a>(wishes: impl Iterator<Item = &'a Wish<'a>> + Clone) -> HostAddresses {
+fn requested_addresses<'a>(requests: impl Iterator<Item = &'a Request<'a>> + Clone) -> HostAddresses {
     let running_hosts: BTreeSet<NodeId> =
-        wishes.clone().filter(|wish| wish.endpoint.is_up()).map(|wish| wish.endpoint.node).collect();
+        requests.clone().filter(|request| request.endpoint.is_up()).map(|request| request.endpoint.node).collect();
 
-    let counts_while_stopped = |wish: &Wish<'_>| {
-        running_hosts.is_empty() || !running_hosts.contains(&wish.endpoint.node) && !has_wildcard(&wish.port)
+    let counts_while_stopped = |request: &Request<'_>| {
+        running_hosts.is_empty() || !running_hosts.contains(&request.endpoint.node) && !has_wildcard(&request.port)
     };
-    let counting = wishes.filter(|wish| wish.endpoint.is_up() || counts_while_stopped(wish));
+    let counting = requests.filter(|request| request.endpoint.is_up() || counts_while_stopped(request));
 
-    counting.map(|wish| wish.port.addresses.clone()).reduce(|all, next| all.union(&next)).unwrap_or_default()
+    counting.map(|request| request.port.addresses.clone()).reduce(|all, next| all.union(&next)).unwrap_or_default()
 }
 
 fn has_wildcard(port: &PublishedPort) -> bool {
