@@ -14,6 +14,7 @@ pub(crate) mod policy;
 pub(crate) mod relay;
 pub(crate) mod services;
 pub(crate) mod single;
+mod successors;
 
 use std::sync::Arc;
 
@@ -29,6 +30,7 @@ pub(crate) fn all(config: &Config, engine: &Arc<EngineFacts>) -> Features {
         // The role comes first: the other hosts must learn of a container together with its role.
         Arc::new(single::Single),
         Arc::new(services::holders::PortGate::default()),
+        Arc::new(successors::Successors),
         Arc::new(policy::Policies::default()),
         // This gate begins the search for Docker's gateway port, which lasts 5 s. A gate that can hold Docker's `Join`
         // belongs above.

@@ -3,19 +3,74 @@
 //!
 //! A row lists the addresses of earlier runs on its host, which the [table](super::table) chooses. Each node derives the
 //! rest from its view, so an address follows a container to another host without a majority.
+//!
+//! Only a replacement gets an address of another host. The state keeps no history, so a host marks each of its containers
+//! that it sees running beside a container with the same name.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use pontoon_model::container::Health;
-use pontoon_model::id::{NetworkId, NodeId};
-use pontoon_model::object::{Endpoint, LeaseState, Network};
+use pontoon_model::id::{EndpointId, NetworkId, NodeId};
+use pontoon_model::object::{Endpoint, Lease, LeaseState, Network};
 use pontoon_model::owner::Owner;
 use pontoon_model::state::State;
+use pontoon_model::workload::Workload;
 
 use super::compose::lasting_name;
 use super::facts::ContainerFacts;
-use super::{single, volumes};
+use super::single::{self, Rival};
+use super::volumes;
+
+/// Key of a workload's label that marks a *peer*: a container that replaces no container of another host with its name.
+/// The label lasts as long as the container.
+pub(crate) const PEER_LABEL: &str = "peer.pontoon";
+
+/// The evidence that a container is a peer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Peers {
+    /// There is no evidence, or the container has its mark already.
+    None,
+    /// A container with this name has a role, and this container does not compete for the role.
+    Certain,
+    /// The view has these containers as running. Only their hosts can confirm that.
+    IfRunning(Vec<(NodeId, EndpointId)>),
+}
+
+/// Returns the evidence that a container of this host is a peer. `absent`: the hosts whose rows may be outdated.
+pub fn peers(state: &State, own: &Endpoint, absent: &BTreeSet<NodeId>) -> Peers {
+    if own.owner() != Owner::Engine || !own.is_identified() || is_peer(state, own) {
+        return Peers::None;
+    }
+
+    let name = lasting_name(&own.name);
+    let called = name.to_ascii_lowercase();
+    let others = state.endpoints_called(own.network, &called);
+    let others: Vec<&Endpoint> = others.filter(|other| other.node != own.node && other.name == name).collect();
+
+    if others.iter().any(|other| Rival::of(state, other).is_some()) && Rival::of(state, own).is_none() {
+        return Peers::Certain;
+    }
+
+    let running = others.into_iter().filter(|other| other.is_placed() && serves(state, other, absent));
+    let running: Vec<_> = running.map(|other| (other.node, other.id)).collect();
+
+    // A container that waits for a role runs beside the holder in order to replace it.
+    if running.is_empty() || single::waits(state, own) { Peers::None } else { Peers::IfRunning(running) }
+}
+
+/// Returns the workload of a container with the mark of a peer.
+pub fn marked_as_peer(state: &State, endpoint: &Endpoint) -> Workload {
+    let known = state.workload(endpoint).cloned();
+    let mut workload = known.unwrap_or_else(|| Workload::of(endpoint, [].into(), false));
+
+    workload.labels.insert(PEER_LABEL.to_owned(), true.to_string());
+    workload
+}
+
+fn is_peer(state: &State, endpoint: &Endpoint) -> bool {
+    state.workload(endpoint).is_some_and(|workload| workload.labels.contains_key(PEER_LABEL))
+}
 
 /// Returns the former addresses in the row of a running container that no other container has now.
 pub fn leading_to<'a>(state: &'a State, endpoint: &'a Endpoint) -> impl Iterator<Item = IpAddr> + 'a {
@@ -67,12 +122,12 @@ impl<'a> Successors<'a> {
             // While a namesake serves on the host of the address, the table of that host decides.
             let has_left = |node| servers.named(&lease.name).iter().all(|server| server.node != node);
             if lease.node.is_some_and(has_left) {
-                found.extend(servers.namesake(&lease.name).map(|successor| (lease.address, successor)));
+                found.extend(servers.replacing_removed(lease).map(|successor| (lease.address, successor)));
             }
         }
 
         for old in idle {
-            match servers.rival(old).or_else(|| servers.namesake(&old.name)) {
+            match servers.replacing(old) {
                 Some(successor) => {
                     let addresses = old.addresses.iter().copied().chain(listed(state, old));
                     found.extend(addresses.map(|address| (address, successor)));
@@ -119,15 +174,34 @@ impl<'a> Servers<'a> {
         &rest[..rest.partition_point(|own| lasting_name(&own.name) == name)]
     }
 
-    /// Returns the container that serves in place of one with the label `pontoon.single`.
-    fn rival(&self, old: &Endpoint) -> Option<&'a Endpoint> {
-        single::rival_among(self.state, old, self.by_name.iter().copied())
+    /// Returns the successor of a container that does not serve. Only the holder of a role succeeds a container with a role.
+    fn replacing(&self, old: &Endpoint) -> Option<&'a Endpoint> {
+        let is_local = |server: &Endpoint| server.node == old.node;
+        if Rival::of(self.state, old).is_some() {
+            let servers =
+                self.by_name.iter().copied().filter(|server| is_local(server) || !is_peer(self.state, server));
+            return single::rival_among(self.state, old, servers);
+        }
+
+        // The order in the log also tells of a run that the server's daemon has missed.
+        self.best(&old.name, |server| is_local(server) || (!is_peer(self.state, server) && old.epoch <= server.epoch))
     }
 
-    /// Returns the successor of the containers with a name. A new namesake changes nothing, because each change resets
-    /// the connections.
-    fn namesake(&self, name: &str) -> Option<&'a Endpoint> {
-        let candidates = self.named(name).iter().copied().filter(|server| !self.has_own_identity(server));
+    /// Returns the successor of the removed container of another host that has released a lease.
+    fn replacing_removed(&self, lease: &Lease) -> Option<&'a Endpoint> {
+        // Both times are the log's own.
+        let is_later = |server: &Endpoint| {
+            let own = server.addresses.first().and_then(|address| self.state.leases.get(&(server.network, *address)));
+            lease.previous.first().zip(own).is_none_or(|(old, own)| old.from <= own.since)
+        };
+        self.best(&lease.name, |server| !is_peer(self.state, server) && is_later(server))
+    }
+
+    /// Returns the best replacement among the containers with a name. A new container changes nothing, because each change
+    /// resets the connections.
+    fn best(&self, name: &str, is_replacement: impl Fn(&Endpoint) -> bool) -> Option<&'a Endpoint> {
+        let named = self.named(name).iter().copied();
+        let candidates = named.filter(|server| is_replacement(server) && !self.has_own_identity(server));
         candidates.min_by_key(|server| (server.service.health == Some(Health::Unhealthy), server.created, server.id))
     }
 

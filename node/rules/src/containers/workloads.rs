@@ -12,6 +12,7 @@ use pontoon_model::workload::Workload;
 
 use super::details::Details;
 use super::facts::RunningContainer;
+use super::former::PEER_LABEL;
 use super::labels::comments::SWALLOWED_LABEL;
 use super::labels::keys::{ALLOW_LABEL, PREFIX, SERVICE_LABEL};
 use super::labels::meaning::check_level;
@@ -158,6 +159,7 @@ fn keep_marks(state: &State, network: NetworkId, container_id: &str, needed: &mu
     let own = state.endpoints_of_container(network, container_id).filter_map(|own| state.workload(own));
 
     for workload in own.filter(|workload| workload.container_id.as_deref() == Some(container_id)) {
+        copy_label(&workload.labels, needed, PEER_LABEL);
         copy_label(&workload.labels, needed, LOST_LABEL);
     }
 }

@@ -17,7 +17,7 @@ use crate::docker::{NEWEST, SOON, appears, on_engines, run_on};
 use crate::services::engines::{serve, serve_on};
 use crate::services::replacement::unpack_nginx;
 use crate::services::traffic::{PORT, Protocol, Server};
-use crate::services::{items, mentions, shows};
+use crate::services::{items, mentions, shows, wait_kernels};
 
 const NETWORK: &str = "shop_default";
 /// Time within which the proxy serves again.
@@ -229,8 +229,8 @@ fn follows_a_merge(form: Form) -> Result<()> {
         web.to(&api.addresses).seen_as(&web.addresses).leads_to(&["shop-api-1"])?;
         no_restart_is_advised(cluster)?;
 
-        first.run("up -d api")?;
         second.run("rm -sf api")?;
+        first.run("up -d api")?;
         proxy.serves_from("h1")?;
 
         first.run("rm -sf api")?;
@@ -240,6 +240,38 @@ fn follows_a_merge(form: Form) -> Result<()> {
             Ok(())
         })?;
         Ok(delay)
+    })
+}
+
+#[test]
+fn an_address_leads_to_a_replacement_and_never_to_a_container_that_ran_beside_it() -> Result<()> {
+    on_engines(&[NEWEST; 2], |cluster| {
+        cluster.cli(0).run("network create app --wait")?;
+        run_on(cluster, 1, "app", "client", "")?;
+        let client = serve(cluster, 1, "client")?;
+
+        run_on(cluster, 0, "app", "postgres", "")?;
+        run_on(cluster, 0, "app", "api", "")?;
+        let old = [serve(cluster, 0, "postgres")?.addresses, serve(cluster, 0, "api")?.addresses];
+
+        // A restart does not turn the peer into a replacement.
+        run_on(cluster, 1, "app", "postgres", "")?;
+        cluster.engine(0).docker("kill postgres api")?;
+        cluster.engine(1).docker("restart -t 0 postgres")?;
+        run_on(cluster, 1, "app", "api", "")?;
+        let peer = serve(cluster, 1, "postgres")?;
+        let _replacement = serve(cluster, 1, "api")?;
+
+        let check = || {
+            client.to(&old[1]).leads_to(&["api"])?;
+            client.to(&old[0]).is_closed(&peer.server)
+        };
+        check().context("after the stop")?;
+
+        cluster.engine(0).docker("rm postgres api")?;
+        shows(cluster, 1, "network inspect app", |answer| items(&answer["endpoints"]).count() == 3)?;
+        wait_kernels(cluster)?;
+        check().context("after the removal")
     })
 }
 

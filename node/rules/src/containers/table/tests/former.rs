@@ -4,7 +4,9 @@ use pontoon_model::container::Health;
 
 use super::*;
 use crate::containers::facts::ContainerFacts;
-use crate::containers::former::{Successors, absent_hosts, leading_to, outside_subnets, successor};
+use crate::containers::former::{
+    Peers, Successors, absent_hosts, leading_to, marked_as_peer, outside_subnets, peers, successor,
+};
 
 impl Site {
     /// Stops a container, and starts it while the engine does not tell its name.
@@ -286,6 +288,68 @@ fn an_address_leads_to_a_serving_rival_under_any_name_and_never_to_a_waiting_one
 
     assert_eq!(site.successor_of(&waiting, &[]), Some(serving.id));
     assert_eq!(site.successor_of(&serving, &[1]), None);
+}
+
+impl Site {
+    /// Returns the evidence that a container is a peer, while some hosts are dead.
+    fn peers_of(&self, own: &Endpoint, dead: &[usize]) -> Peers {
+        let absent = dead.iter().map(|host| self.nodes[*host]).collect();
+        peers(&self.world.state, &self.world.state.endpoints[&own.id], &absent)
+    }
+
+    fn mark(&mut self, host: usize, own: &Endpoint) {
+        self.step(host, Event::Labelled(marked_as_peer(&self.world.state, own)));
+        self.report(host);
+    }
+}
+
+#[test]
+fn a_container_that_has_run_beside_another_one_never_gets_its_address() {
+    let mut site = pair();
+    let [old, peer] = [0, 1].map(|host| site.run_reported(host, "postgres", &[]));
+    assert_eq!(site.peers_of(&peer, &[0]), Peers::None);
+    assert_eq!(site.peers_of(&peer, &[]), Peers::IfRunning(vec![(old.node, old.id)]));
+
+    site.mark(1, &peer);
+    assert_eq!(site.peers_of(&peer, &[]), Peers::None);
+    assert_eq!(site.successor_of(&old, &[0]), None, "the host is dead");
+
+    site.stop(0, &old);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), None, "the container is stopped");
+
+    site.remove(0, &old);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), None, "the container is removed");
+}
+
+#[test]
+fn a_container_that_has_started_first_is_no_successor_even_without_a_mark() {
+    let mut site = pair();
+    site.run_reported(1, "postgres", &[]);
+    site.wait(1);
+    let old = site.run_reported(0, "postgres", &[]);
+
+    site.stop(0, &old);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), None);
+
+    site.remove(0, &old);
+    site.report(0);
+    assert_eq!(site.successor_of(&old, &[]), None);
+}
+
+#[test]
+fn only_the_holder_of_a_role_succeeds_a_container_with_a_role() {
+    let mut site = Site::new(3, "10.0.0.0/24");
+    let role = |role| [("pontoon.single", "true"), ("role.pontoon", role)];
+    let old = site.run_reported(0, "db", &role("serving 1 db"));
+    let waiting = site.run_reported(1, "db", &role("waiting 1 db"));
+    assert_eq!([&old, &waiting].map(|own| site.peers_of(own, &[])), [Peers::None, Peers::None]);
+
+    let stranger = site.run_reported(2, "db", &[]);
+    assert_eq!(site.successor_of(&old, &[0]), None);
+    assert_eq!(site.peers_of(&stranger, &[0]), Peers::Certain);
 }
 
 #[test]
