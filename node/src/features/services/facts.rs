@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use pontoon_rules::containers::facts::ContainerFacts;
+use pontoon_rules::containers::single;
 use pontoon_store::model::id::EndpointId;
 use pontoon_store::model::object::{Network, Sandbox};
 use pontoon_store::model::port::Port;
@@ -124,6 +125,7 @@ fn has_objects_with_rules(state: &State) -> bool {
         || !state.movables.is_empty()
         || !state.rules.is_empty()
         || state.networks.values().any(Network::is_policed)
+        || single::losers(state).next().is_some()
         || state.endpoints.values().any(|endpoint| !endpoint.former_addresses.is_empty())
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use pontoon_model::id::{EndpointId, NetworkId, ServiceId};
-use pontoon_model::object::{Family, Sandbox};
+use pontoon_model::object::{Endpoint, Family, Sandbox};
 use pontoon_model::port::Protocol;
 
 use super::inbound::{self, Inbound, InboundAddress};
@@ -13,6 +13,14 @@ use super::table::{Dialect, Pool};
 use crate::containers::engine_ports::EnginePorts;
 use crate::dataplane::nft::{Set, Table, Value};
 use crate::dataplane::object::{Object, Place, ReturnPath};
+
+/// Chain of a waiting container. Its port is down, but `-p` and the engine's bridges lead to other interfaces.
+const WAITING_CHAIN: &str = r#"
+    chain waiting {
+        type filter hook input priority -200; policy drop;
+        iifname "lo" accept
+        meta l4proto tcp reject with tcp reset
+    }"#;
 
 /// An interface of a container on a network with services, with former addresses, or with a host that routes.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -26,6 +34,15 @@ pub(crate) struct Interface {
     pub(crate) inbound: Option<Inbound>,
     /// `None`: the container has no port of `docker run -p`.
     pub(crate) own: Option<OwnInterface>,
+    /// True if the container waits because another copy may serve.
+    pub(crate) waits: bool,
+}
+
+impl Interface {
+    /// Returns an interface on a network without services.
+    fn bare(endpoint: EndpointId, network: NetworkId) -> Self {
+        Self { endpoint, network, addresses: Vec::new(), slots: 0, inbound: None, own: None, waits: false }
+    }
 }
 
 /// Everything that the objects in a container depend on, besides the pools.
@@ -61,6 +78,7 @@ impl Client {
         let mut objects = Vec::new();
         let place = Place::Sandbox(sandbox.clone());
         let own: Vec<&OwnInterface> = self.own_interfaces().collect();
+        let waits = self.0.iter().any(|interface| interface.waits);
 
         for dialect in [Family::V4, Family::V6].map(Dialect::of) {
             let interfaces = self.interfaces_of(&dialect);
@@ -73,10 +91,13 @@ impl Client {
 
             let mut table = match interfaces.iter().map(|own| own.interface.slots).max() {
                 Some(slots) => empty_table(&dialect, place.clone(), slots, &inbound),
-                None if own_address::needs_rules(&dialect, &own) => dialect.bare_table(place.clone()),
+                None if waits || own_address::needs_rules(&dialect, &own) => dialect.bare_table(place.clone()),
                 None => continue,
             };
             own_address::add_rules(&mut table, &dialect, &own, whole);
+            if waits {
+                table.rules += WAITING_CHAIN;
+            }
 
             for AddressedInterface { interface, address } in interfaces {
                 // A container that waits for its rival still reaches itself, as its health check may need to.
@@ -102,6 +123,18 @@ impl Client {
             objects.push(Object::Table(Box::new(table)));
         }
         objects
+    }
+
+    /// Returns the interface of an endpoint, and adds it if the container has no other rules for the endpoint.
+    pub(crate) fn interface_of(&mut self, endpoint: &Endpoint) -> &mut Interface {
+        let Self(interfaces) = self;
+
+        let known = interfaces.iter().position(|interface| interface.endpoint == endpoint.id);
+        let position = known.unwrap_or(interfaces.len());
+        if known.is_none() {
+            interfaces.push(Interface::bare(endpoint.id, endpoint.network));
+        }
+        &mut interfaces[position]
     }
 
     fn own_interfaces(&self) -> impl Iterator<Item = &OwnInterface> {

@@ -7,7 +7,7 @@ use pontoon_model::object::{Placement, Sandbox};
 
 use super::Site;
 use crate::containers::engine_ports::EnginePorts;
-use crate::features::services::client::{Client, Interface};
+use crate::features::services::client::Client;
 use crate::features::services::own_address::OwnInterface;
 
 /// Adds the interfaces of the containers with ports. The key of `clients` is the key of the sandbox.
@@ -34,19 +34,7 @@ pub(super) fn add_clients<'a>(
             ports: EnginePorts::of(endpoint).collect(),
         });
 
-        let (_, Client(interfaces)) =
-            clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
-        match interfaces.iter_mut().find(|interface| interface.endpoint == endpoint.id) {
-            Some(interface) => interface.own = own,
-            None => interfaces.push(Interface {
-                endpoint: endpoint.id,
-                network: network.id,
-                // The network has no services.
-                addresses: Vec::new(),
-                slots: 0,
-                inbound: None,
-                own,
-            }),
-        }
+        let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
+        client.interface_of(endpoint).own = own;
     }
 }

@@ -17,6 +17,7 @@ use crate::cluster::notice::Notice;
 use crate::containers::candidates::{Backend, Candidates};
 use crate::containers::facts::ContainerFacts;
 use crate::containers::former::{Successors, absent_hosts};
+use crate::containers::single;
 use crate::dataplane::desired::Desired;
 use crate::dataplane::object::{LinkInterface, LinkRoute, Object, Place, Scope};
 use crate::dataplane::observed::{Forwarding6, HostFacts};
@@ -115,12 +116,14 @@ impl ServiceInputs {
                     slots: slots_for(backends.largest),
                     inbound,
                     own: None,
+                    waits: false,
                 });
             }
         }
         if !facts.backends.lacks_rules {
             super::own_address::add_clients(site, ending, &mut clients);
         }
+        add_waiting_clients(site, facts, ending, &mut clients);
         inputs.clients = clients.into_values().collect();
 
         inputs.add_host(site, facts, slots_for(largest_service), host);
@@ -322,6 +325,23 @@ impl ServiceInputs {
             local: self.host_addresses.clone(),
             ..Translations::default()
         }
+    }
+}
+
+/// Adds the containers of this host that wait. The key of `clients` is the key of the sandbox.
+fn add_waiting_clients<'a>(
+    Site { state, node, .. }: &Site<'a>,
+    facts: &'a ContainerFacts,
+    ending: &BTreeSet<EndpointId>,
+    clients: &mut BTreeMap<&'a str, (Sandbox, Client)>,
+) {
+    let waiting =
+        state.containers_of_node(node.id).filter(|own| !ending.contains(&own.id) && single::waits(state, own));
+
+    for endpoint in waiting {
+        let Some(sandbox) = endpoint.sandbox().or(facts.sandboxes.get(&endpoint.id)) else { continue };
+        let (_, client) = clients.entry(&sandbox.key).or_insert_with(|| (sandbox.clone(), Client::default()));
+        client.interface_of(endpoint).waits = true;
     }
 }
 

@@ -149,7 +149,15 @@ fn a_link_opens_only_as_far_as_its_exposure_says() {
 }
 
 fn interface(addresses: &str) -> Interface {
-    Interface { endpoint: EndpointId(2), network: NET, addresses: ips(addresses), slots: 2, inbound: None, own: None }
+    Interface {
+        endpoint: EndpointId(2),
+        network: NET,
+        addresses: ips(addresses),
+        slots: 2,
+        inbound: None,
+        own: None,
+        waits: false,
+    }
 }
 
 fn client_tables(interface: Interface, pools: &Pools) -> Vec<Table> {
