@@ -233,7 +233,7 @@ pub(crate) enum Command {
     /// List the containers of all hosts
     #[command(mut_args(lists::CONTAINERS.options()))]
     Ps(PsArgs),
-    /// Let this host's copy of a database (label pontoon.single) serve, and make its other copies wait
+    /// Let this host's copy of a container with data serve, and stop the traffic to its other copies
     Choose {
         /// Name or Compose service of the container
         #[arg(value_parser = not_empty)]

@@ -26,6 +26,7 @@ mod watcher;
 use std::path::Path;
 use std::sync::Arc;
 
+use pontoon_rules::containers::volumes;
 use pontoon_store::model::container::Health;
 
 pub(crate) use self::creation::create_network;
@@ -68,8 +69,15 @@ pub(crate) async fn describe(member: &Member, id: &str, name: &str) -> Described
         return Described { record: known.unwrap_or_default(), ..Described::default() };
     }
 
+    // Podman tells the mounts only after the start. Until then, the copy of a container with data counts as having data.
+    let mut record = labels::record(id, name, known).await;
+    let group = volumes::group(&record.labels, name);
+    if !record.is_inspected && member.table().roles().knows_group(&member.view(), member.node(), &group) {
+        volumes::add_mark(&mut record.labels, name);
+    }
+
     // Each new row gets an inspection, and also a failed inspection ends this state.
-    Described { record: labels::record(id, name, known).await, health: Some(Health::Starting), ..Described::default() }
+    Described { record, health: Some(Health::Starting), ..Described::default() }
 }
 
 /// Keeps podman's networks and the rows of its containers up to date, until the member is stopped.

@@ -70,11 +70,11 @@ fn replacement(dead: &[&Member]) -> String {
     let takeover = ShellCommand::new("pontoon node takeover").arg(node).to_string();
     let width = takeover.len();
     format!(
-        "To run the containers of {hosts} here, make sure that it is off. Volumes do not move, and a database that\n\
-         starts here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:\n  \
+        "To run the containers of {hosts} here, make sure that it is off. Volumes do not move, and a database\n\
+         that you choose here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:\n  \
          {takeover}  # only for fixed addresses, such as --ip\n  \
          {:width$}  # in the project's folder, with the profiles to start\n  \
-         {:width$}  # only for a database with the label pontoon.single\n",
+         {:width$}  # only for a container with data; if its start has failed, start it again\n",
         "docker compose up -d", "pontoon choose NAME"
     )
 }
@@ -108,11 +108,11 @@ mod tests {
 Still works on this host: running containers, with their names and ports;
   docker run, docker compose up and docker compose down
 Must wait: pontoon commands that change networks, services, ports or rules
-To run the containers of h1 here, make sure that it is off. Volumes do not move, and a database that
-starts here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:
+To run the containers of h1 here, make sure that it is off. Volumes do not move, and a database
+that you choose here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:
   pontoon node takeover h1  # only for fixed addresses, such as --ip
   docker compose up -d      # in the project's folder, with the profiles to start
-  pontoon choose NAME       # only for a database with the label pontoon.single
+  pontoon choose NAME       # only for a container with data; if its start has failed, start it again
 
 ";
         assert_eq!(advice(&without_leader(Outage::HostDown)), expected);

@@ -11,7 +11,7 @@
 //! - [`facts`]: facts that this node knows without the cluster
 //! - [`workloads`]: labels in the cluster's state
 //! - [`single`]: the one container among rivals that serves
-//! - [`volumes`]: Compose services with data on several hosts
+//! - [`volumes`]: the mounts of a container that can have data
 //! - [`candidates`]: the containers that a selector finds, and their states
 //! - [`published`]: the ports that a container asks for, and those that it has lost
 //! - [`former`]: the former addresses, and the containers to which they lead

@@ -5,7 +5,7 @@ use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::cluster::notice::Notice;
 use pontoon_rules::containers::ineffective::idle_label_notices;
-use pontoon_rules::containers::{takeover, volumes};
+use pontoon_rules::containers::takeover;
 use pontoon_rules::diagnosis::doctor::{narrow_paths, overflow};
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
@@ -77,7 +77,6 @@ pub(super) fn of_cluster(
     }
 
     warnings.extend(of_features(member, reach, Concern::Cluster));
-    warnings.extend(coded(Code::SplitVolume, volumes::notices(state, &member.paths().dead_hosts())));
     warnings.extend(coded(Code::IdleLabel, idle_label_notices(state)));
     warnings
 }

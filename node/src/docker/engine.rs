@@ -11,10 +11,9 @@ use ipnet::IpNet;
 use parking_lot::Mutex;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use pontoon_rules::containers::inventory::NetworkDescription;
-use pontoon_rules::containers::labels::keys::{SERVICE_LABEL, SINGLE_LABEL};
+use pontoon_rules::containers::labels::keys::SERVICE_LABEL;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{NetworkKind, Observation, SeenContainer, SeenEngine, SeenNetwork};
-use pontoon_rules::containers::{single, volumes};
 use pontoon_rules::dataplane::gateway::{DOCKER_GATEWAY, host_of};
 use pontoon_rules::dataplane::observed::HostFacts;
 use pontoon_rules::diagnosis::doctor::EngineSettings;
@@ -305,13 +304,10 @@ impl Engine {
         reported: impl Fn() -> Labels,
     ) -> Result<Arc<ContainerLabels>, EngineError> {
         let mut labels = container.config.labels.clone();
-        if container.has_data() {
-            volumes::add_mark(&mut labels);
-        }
-        single::add_networks(&mut labels, container.network_settings.networks.keys().cloned());
-        if labels.contains_key(SINGLE_LABEL) {
-            single::add_volumes(&mut labels, &mounts::birth_times(container.data_sources().collect()).await);
-        }
+        let name = container.name.trim_start_matches('/');
+        let networks = container.network_settings.networks.keys().cloned();
+        mounts::add_facts(&mut labels, name, &container.config.image, networks, container.data_sources().collect())
+            .await;
 
         let image =
             if ContainerLabels::concern_pontoon(&labels) { self.image_labels(&container.image).await? } else { None };

@@ -9,7 +9,6 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use pontoon_rules::containers::facts::RunningContainer;
-use pontoon_rules::containers::labels::keys::SINGLE_LABEL;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::single;
 use pontoon_rules::containers::table::ContainerNames;
@@ -25,6 +24,7 @@ use super::api::{Api, ApiError};
 use super::driver::connected_socket;
 use super::engine::{encoded, own_labels, read_image_labels};
 use super::listed::{self, aliases_of};
+use super::stored::StoredConfig;
 use super::wire::{EndpointRef, none_is_empty};
 use super::{mounts, stored};
 use crate::daemon::Daemon;
@@ -56,6 +56,7 @@ struct Found {
     names: ContainerNames,
     /// Id of the image.
     image: String,
+    image_name: String,
     /// All labels, also those of the image.
     labels: Labels,
     /// All networks, each by its name or its id.
@@ -97,10 +98,14 @@ impl Joining<'_> {
     async fn write(&self, container: RunningContainer) -> Result<(), String> {
         // The task that writes the labels shows the warnings, once the container runs.
         let workload = workload_of(&self.member.view(), self.endpoint, &container);
-        let RunningContainer { id, name, aliases, .. } = container;
+        let RunningContainer { id, name, aliases, .. } = container.clone();
 
+        let table = self.member.table();
         let names = ContainerNames { id, name, aliases };
-        self.member.table().record_identity(self.endpoint, names, workload).await.map_err(|error| error.message)
+        table.record_identity(self.endpoint, names, workload).await.map_err(|error| error.message)?;
+
+        // The container can be gone before the next scan of the engine.
+        table.note_paths(&container).await.map_err(|error| error.message)
     }
 
     /// Returns the container with the labels that count; `None` if the engine has no container with a usable name.
@@ -110,12 +115,12 @@ impl Joining<'_> {
             (stored, _) => stored,
         };
         let Some(mut found) = found.filter(|found| is_name(&found.names.name)) else { return Ok(None) };
-        single::add_networks(&mut found.labels, found.networks.iter().map(|key| self.network_name(key)));
-        if found.labels.contains_key(SINGLE_LABEL) {
-            single::add_volumes(&mut found.labels, &mounts::birth_times(found.volumes.clone()).await);
-            if mounts::are_empty(found.volumes.clone()).await {
-                single::mark_empty(&mut found.labels);
-            }
+        let networks: Vec<String> = found.networks.iter().map(|key| self.network_name(key)).collect();
+        let Found { labels, names, image_name, volumes, .. } = &mut found;
+
+        mounts::add_facts(labels, &names.name, image_name, networks.into_iter(), volumes.clone()).await;
+        if single::is_guarded(&names.aliases, labels) && mounts::are_empty(volumes.clone()).await {
+            single::mark_empty(labels);
         }
 
         let image = self.image_labels(&found).await?;
@@ -148,7 +153,8 @@ impl Joining<'_> {
         let networks = stored.networks().cloned().collect();
 
         let names = ContainerNames { id: stored.id, name, aliases };
-        Some(Found { names, image: stored.image, labels: stored.config.labels, networks, volumes })
+        let StoredConfig { image: image_name, labels, .. } = stored.config;
+        Some(Found { names, image: stored.image, image_name, labels, networks, volumes })
     }
 
     /// Returns the labels of the container's image. `None`: the labels that have counted before count again.
@@ -183,6 +189,7 @@ async fn ask(api: &Api, request: &EndpointRef) -> Result<Option<Found>, ApiError
     Ok(container.map(|container| Found {
         names: ContainerNames { id: container.id, name, aliases: Vec::new() },
         image: container.image,
+        image_name: container.image_name,
         labels: container.labels,
         networks: container.network_settings.networks.into_keys().collect(),
         volumes: listed::data_sources(&container.mounts).collect(),

@@ -114,6 +114,8 @@ pub(super) struct Container {
     pub(super) names: Vec<String>,
     #[serde(rename = "ImageID")]
     pub(super) image: String,
+    #[serde(rename = "Image")]
+    pub(super) image_name: String,
     pub(super) state: String,
     status: String,
     #[serde(deserialize_with = "readable")]
@@ -520,11 +522,6 @@ impl Inspection {
             options: options.map(|(key, _)| key.clone()).collect(),
             lost_names: endpoints().flat_map(|endpoint| self.lost_aliases(endpoint)).chain(lost_name).collect(),
         }
-    }
-
-    /// Returns whether the container can write data to a volume.
-    pub(super) fn has_data(&self) -> bool {
-        self.data_sources().next().is_some()
     }
 
     /// Returns the host's paths of the volumes to which the container can write data.

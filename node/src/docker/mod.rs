@@ -106,7 +106,7 @@ pub(crate) use context::EngineSync;
 pub(crate) use engine::encoded;
 pub(crate) use ipam::report_host;
 pub(crate) use leave::clean_up;
-pub(crate) use mounts::is_socket_mount;
+pub(crate) use mounts::{is_socket_mount, sources as mount_sources};
 pub(crate) use options::settings as network_settings;
 #[cfg(feature = "sim")]
 pub(crate) use plugin::Driver;

@@ -6,7 +6,10 @@ use std::path::{Component, Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
 use futures::future::join_all;
+use pontoon_rules::containers::single;
+use pontoon_rules::containers::volumes::{self, MountSource};
 use pontoon_rules::diagnosis::doctor::{Inode, SocketMount};
+use pontoon_store::model::object::Labels;
 use pontoon_store::rt::{spawn_blocking, timeout};
 use serde::Deserialize;
 
@@ -54,15 +57,39 @@ pub(super) async fn of_socket(engine: &Path, socket: &Path) -> Vec<SocketMount> 
     join_all(examinations).await.into_iter().flatten().collect()
 }
 
-/// Returns the birth times of the sources of mounts, since the Unix epoch; none at all if one of them is unknown.
-pub(super) async fn birth_times(sources: Vec<PathBuf>) -> Vec<Duration> {
-    let read = move || -> Option<Vec<Duration>> {
-        sources
-            .iter()
-            .map(|source| fs::metadata(source).ok()?.created().ok()?.duration_since(UNIX_EPOCH).ok())
-            .collect()
-    };
-    timeout(SOURCE_TIMEOUT, spawn_blocking(read)).await.ok().and_then(|read| read.ok()?).unwrap_or_default()
+/// Looks at the sources of mounts. A source that does not answer in time counts as invisible.
+pub(crate) async fn sources(paths: Vec<PathBuf>) -> Vec<MountSource> {
+    let invisible: Vec<MountSource> =
+        paths.iter().map(|path| MountSource { path: path.clone(), is_folder: None, birth: None }).collect();
+    if paths.is_empty() {
+        return invisible;
+    }
+
+    let read = move || paths.into_iter().map(source).collect();
+    timeout(SOURCE_TIMEOUT, spawn_blocking(read)).await.ok().and_then(Result::ok).unwrap_or(invisible)
+}
+
+fn source(path: PathBuf) -> MountSource {
+    let found = fs::metadata(&path).ok();
+    let birth = found.as_ref().and_then(|found| found.created().ok()?.duration_since(UNIX_EPOCH).ok());
+
+    MountSource { path, is_folder: found.map(|found| found.is_dir()), birth }
+}
+
+/// Adds the facts that decide on a container's role to its labels. `image` is the name of the image.
+pub(super) async fn add_facts(
+    labels: &mut Labels,
+    name: &str,
+    image: &str,
+    networks: impl Iterator<Item = String>,
+    paths: Vec<PathBuf>,
+) {
+    let sources = sources(paths).await;
+
+    volumes::add_mounts(labels, name, &sources);
+    single::add_volumes(labels, &sources);
+    single::add_networks(labels, networks);
+    single::add_image(labels, image);
 }
 
 /// Returns whether the sources of mounts have only folders in them. An image can bring folders into a new volume.

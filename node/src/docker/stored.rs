@@ -54,6 +54,9 @@ pub(super) struct StoredContainer {
 #[serde(rename_all = "PascalCase")]
 pub(super) struct StoredConfig {
     hostname: String,
+    /// Name of the image.
+    #[serde(default)]
+    pub(super) image: String,
     #[serde(default, deserialize_with = "none_is_empty")]
     pub(super) labels: Labels,
 }

@@ -1,13 +1,15 @@
-//! The label `pontoon.single`: one serving container among rivals (docs/decisions/single.md).
+//! Roles: one serving copy of each container with a volume or the label `pontoon.single` (docs/decisions/single.md).
 //! [`pontoon_rules::containers::single`] decides. The roles are in the file of the table, so that a role and its rows change
 //! together.
 //!
 //! - `api`: `pontoon choose`
 //! - `rounds`: decides which of this host's containers serve
+//! - `removals`: ends the roles of removed containers whose data is gone
 //! - `rivals`: exchanges the roles with the other nodes
 //! - `resets`: ends the connections to a container that has lost its role
 
 pub(crate) mod api;
+mod removals;
 mod resets;
 mod rivals;
 mod rounds;

@@ -12,6 +12,7 @@ use parking_lot::Mutex;
 use pontoon_rules::containers::labels::keys::is_meant_for_pontoon;
 use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::table::Event;
+use pontoon_rules::containers::volumes;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::podman::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanPod};
 use pontoon_rules::engine::podman::containers::{
@@ -27,6 +28,7 @@ use tracing::warn;
 
 use super::{client, files, repair, settings};
 use crate::daemon::Daemon;
+use crate::docker::mount_sources;
 use crate::error::DaemonError;
 use crate::member::{Member, life_cycle};
 use crate::periodic::{PERIOD, Periodic, changed, repeat};
@@ -312,11 +314,16 @@ impl PodmanWatcher<'_> {
         let image = if needs_image { client::image_labels(&container.image).await? } else { None };
 
         let found = PodmanInspection { container, members };
+        let sources = mount_sources(if is_new { found.data_sources() } else { Vec::new() }).await;
         if let Some(known) = known_record(self.member, id).filter(|known| is_new || known.is_inspected) {
             let mut record = found.record(&known, image.as_ref());
             record.add_labels(pod.labels);
 
             let name = if pod.name.is_empty() { &found.container.name } else { &pod.name };
+            if is_new {
+                volumes::add_mounts(&mut record.labels, name, &sources);
+            }
+
             let notice = found.annotation_notice(name, &record.labels);
             self.member.warnings.retain(Code::PodmanAnnotation, |subject| subject != id);
             if let Some(notice) = notice {

@@ -2,12 +2,13 @@
 //! vote.
 
 mod switches;
+mod volumes;
 
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
 use pontoon_tests::lab::dns::DnsClient;
-use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Ledger, Project};
+use pontoon_tests::lab::{Cluster, EngineKind, Ledger};
 use pontoon_tests::{elapse, time_limit, wait_for};
 use pontoon_timing::bench_bound;
 use serde_json::Value;
@@ -18,7 +19,7 @@ use super::{NEWEST, on_engines};
 use crate::services::traffic::{PORT, Server, Target};
 use crate::services::{items, mentions, shows};
 
-/// Time limit for a takeover, a boot, or the end of a removed container's role.
+/// Time limit for a takeover or a boot.
 const LATER: Duration = Duration::from_secs(45);
 
 const BOTH: [usize; 2] = [0, 1];
@@ -31,6 +32,13 @@ fn begin_on(cluster: &Cluster, host: usize) -> Result<[Ledger; 2]> {
 
     spares(cluster, 1 - host, FULL_BLOCK)?;
     Ok(ledgers)
+}
+
+/// Starts the project on a host, and chooses its database.
+fn take_over(cluster: &Cluster, ledger: &Ledger, host: usize) -> Result<()> {
+    ledger.compose(cluster, "up -d")?;
+    cluster.cli(host).run("choose db")?;
+    ledger.serves(&[host], LATER)
 }
 
 fn warns(cluster: &Cluster, host: usize, words: &[&str]) -> Result<()> {
@@ -57,8 +65,7 @@ fn take_over_after_a_power_cut(cluster: &mut Cluster, old: usize) -> Result<()> 
     cluster.cut_power(old)?;
     let size = old_db.size()?;
 
-    new_db.compose(cluster, "up -d")?;
-    new_db.serves(&[new], LATER)?;
+    take_over(cluster, &new_db, new)?;
     let only_the_new_one_serves = || new_db.serves(&BOTH, LATER).and_then(|()| old_db.is_untouched_since(size));
 
     cluster.boot(old)?;
@@ -86,7 +93,7 @@ fn take_over_after_a_power_cut(cluster: &mut Cluster, old: usize) -> Result<()> 
     only_the_new_one_serves()
 }
 
-/// The old database must not pass for a new one, which would take the role from the silent host.
+/// The old database must not forget that it is stale.
 fn restart_the_daemon_during_a_cut(cluster: &mut Cluster, old: usize) -> Result<()> {
     cluster.drop_between(&[(0, 1), (1, 0)])?;
     cluster.daemon(old).kill9()?;
@@ -129,7 +136,7 @@ fn no_write_reaches_the_old_database_of_a_host_without_a_vote_before_release() -
     on_engines(&[EngineKind::Suite("trixie"), EngineKind::Debian], |cluster| take_over_after_a_power_cut(cluster, 1))
 }
 
-/// Without the choice, the older node would serve.
+/// Without the choice, both databases would wait.
 #[test]
 fn a_choice_during_a_cut_outlasts_the_merge_of_a_new_project_before_release() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
@@ -172,18 +179,18 @@ fn no_datagram_reaches_a_waiting_database_from_its_own_host() -> Result<()> {
     })
 }
 
-/// The test of a hung daemon ends only seconds after the death of its host.
 #[test]
-fn a_database_takes_over_just_after_the_death_of_a_host_whose_daemon_has_hung() -> Result<()> {
+fn a_database_that_starts_while_the_other_host_reboots_waits() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
-        let [_, new_db] = begin_on(cluster, 0)?;
-        new_db.compose(cluster, "create")?;
-        cluster.daemon(0).pause()?;
-        warns(cluster, 1, &["pontoond hangs"])?;
+        let [first, second] = begin_on(cluster, 1)?;
+        cluster.cut_power(1)?;
 
-        cluster.cut_power(0)?;
-        cluster.engine(1).docker(&format!("start {} {}", Ledger::DB, Ledger::APP))?;
-        new_db.serves(&[1], LATER)
+        second.compose(cluster, "up -d")?;
+        warns(cluster, 0, &["ledger-db-1 on h1 waits", "its host does not answer"])?;
+
+        cluster.boot(1)?;
+        first.serves(&BOTH, LATER)?;
+        second.is_untouched_since(0)
     })
 }
 
@@ -193,7 +200,6 @@ fn a_second_database_waits_until_the_user_chooses_it() -> Result<()> {
         let [first, second] = begin_on(cluster, 0)?;
         second.compose(cluster, "up -d")?;
         first.serves(&BOTH, LATER)?;
-        copies_without_the_label_get_a_warning(cluster)?;
         only_the_serving_container_is_listed(cluster)?;
         second.is_untouched_since(0)?;
 
@@ -240,35 +246,6 @@ fn only_the_serving_container_is_listed(cluster: &Cluster) -> Result<()> {
             Ok(())
         })?;
     }
-    Ok(())
-}
-
-fn copies_without_the_label_get_a_warning(cluster: &Cluster) -> Result<()> {
-    let services = [
-        "anonymous: {volumes: [/private-path]".to_owned(),
-        format!(
-            "bound: {{volumes: ['{}:/private-path']",
-            cluster.engine(0).socket().with_file_name("ledger").display()
-        ),
-        "replicas: {volumes: [/private-path], labels: {pontoon.replicas: 'true'}".to_owned(),
-        "reader: {volumes: ['/etc:/private-path:ro']".to_owned(),
-    ];
-    let services = services.map(|start| format!("  {start}, image: {IMAGE}}}\n")).concat();
-    let project = |host| Project::new(ComposeVersion::Two, cluster.engine(host), "plain", &services);
-    BOTH.into_iter().try_for_each(|host| project(host)?.run("up -d"))?;
-
-    for host in BOTH {
-        for service in ["anonymous", "bound"] {
-            let copies = format!("plain-{service}-1 on h1, plain-{service}-1 on h2");
-            warns(cluster, host, &[&copies, "pontoon.single=true", "pontoon.replicas=true"])?;
-        }
-
-        let warnings = cluster.status(host)?["warnings"].to_string();
-        ensure!(warnings.matches("writable volume").count() == 2 && !warnings.contains("private-path"), "{warnings}");
-    }
-
-    let addresses = DnsClient::in_container(cluster.engine(0), "plain-reader-1")?.addresses("bound")?;
-    ensure!(addresses.len() == 2, "without the label, the name has {addresses:?}");
     Ok(())
 }
 

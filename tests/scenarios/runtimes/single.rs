@@ -1,6 +1,6 @@
 //! The label `pontoon.single` with podman, and the workarounds of docs/known-issues.md.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, IMAGE, Project, Software};
 use pontoon_tests::wait_for;
 use serde_json::json;
@@ -65,11 +65,28 @@ fn one_copy_serves_with_podman_and_a_renamed_project_needs_a_container_name_befo
         old.run("up -d")?;
         warns(cluster, 0, &["has lost its role to db on h2"])?;
 
-        // Podman tells no volumes, so a new name does not help either.
+        // Podman tells no volumes at a start, so a new name does not help either.
         old.run("down --timeout 0")?;
         database(cluster, 0, "news", None)?.run("up -d")?;
         warns(cluster, 0, &["news-db-1 on h1 waits", "has lost its role to db on h2"])?;
         cluster.cli(0).run("choose db")?;
         db_is_on(cluster, "h1")
+    })
+}
+
+#[test]
+fn a_second_container_with_a_volume_does_not_start_with_podman() -> Result<()> {
+    on_hosts(0, &[Software::PODMAN; 2], |cluster| {
+        create_network(cluster, "app", "")?;
+        let run = |host| cluster.podman(host).docker(&format!("run -d --net app --name db -v data:/data {IMAGE}"));
+        run(0)?;
+
+        // Podman tells the mounts only after the start.
+        shows(cluster, 1, "ps", |answer| mentions(&answer["containers"], &["db", "active"]))?;
+        wait_for("the role", SOON, || cluster.cli(0).run("choose db"))?;
+
+        let error = format!("{:#}", run(1).err().context("the second copy has started")?);
+        ensure!(error.contains("db on h1 runs") && error.contains("pontoon.replicas=true"), "{error}");
+        Ok(())
     })
 }

@@ -38,8 +38,10 @@ pub(crate) enum Bug {
     MoveLosesPolicy,
     /// A pool means the network that has its subnet, although the engine keeps the pool for another network
     FalsePoolTrusted,
-    /// A waiting database does not know that it has lost its role, and serves after the removal of its rival
-    TimerRevivesStaleCopy,
+    /// A waiting database does not know that it has lost its role, and serves at its next start
+    StaleCopyForgets,
+    /// The role of a removed database ends, although its volume still exists
+    RemovalEndsRole,
     /// The databases of two projects share a name, and are no rivals
     RenamedProjectIsNoRival,
     /// A choice fails on a full disk, and changes the roles all the same

@@ -1,4 +1,4 @@
-//! Simulation of the label `pontoon.single`, without Raft and without tasks. The daemon's own roles make every decision.
+//! Simulation of the roles, with and without the label `pontoon.single`, without Raft and without tasks. The daemon's own roles make every decision.
 //! Each copy of the database has data, and a client on each host reads and writes.
 //!
 //! - `host`: a host's container, its daemon, and its view
@@ -23,7 +23,7 @@ use crate::record::Record;
 const STEPS: usize = 150;
 /// Maximum time between two steps, in milliseconds.
 const MAX_STEP_MILLIS: u64 = 1_000;
-/// Maximum length of a pause, in seconds. Most pauses outlast the role of a removed container.
+/// Maximum length of a pause, in seconds.
 const MAX_PAUSE_SECONDS: u64 = 90;
 
 /// Runs the simulation until its first violation. With `aloud`, events are printed.
@@ -61,7 +61,7 @@ fn step(world: &mut World) {
         18..20 => world.merge(host),
         20 => world.settle(pause),
         21..23 => world.take_over(host),
-        23..28 => world.play_round(host),
+        23..28 => drop(world.play_round(host)),
         28..34 => world.share_rows(host),
         34..36 => world.call_absent_hosts(host),
         _ => world.call_database(host),

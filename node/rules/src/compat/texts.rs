@@ -18,7 +18,7 @@ use crate::containers::ineffective::{ContainerSettings, engine_notices, idle_lab
 use crate::containers::inventory::Inventory;
 use crate::containers::seen::Observation;
 use crate::containers::table::Table;
-use crate::containers::{declarations, single, takeover, volumes, workloads};
+use crate::containers::{declarations, takeover, workloads};
 use crate::diagnosis::events::Exits;
 use crate::diagnosis::warnings::{Code, Warning};
 use crate::engine::Creation;
@@ -69,16 +69,6 @@ pub fn idle_labels(state: &State) -> impl Iterator<Item = String> {
 /// Returns a warning for each label and option without effect in an engine, and for each cut list.
 pub fn engine_warnings(observed: &Observation, settings: &BTreeMap<String, ContainerSettings>) -> Vec<String> {
     texts(engine_notices(observed, |id| settings.get(id)))
-}
-
-/// Returns a warning for each Compose service that runs with data on several hosts of a network.
-pub fn volume_warnings(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<String> {
-    texts(volumes::notices(state, dead))
-}
-
-/// Returns a warning for each container that waits, and for each container whose label has no effect.
-pub fn single_warnings(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<String> {
-    texts(single::notices(state, dead))
 }
 
 /// Returns the warnings of node `me`: its displaced containers, and its takeovers that the log lacks.

@@ -20,7 +20,7 @@ use crate::cluster::notice::Notice;
 /// Reason of a drained backend.
 const DRAINED: &str = "pontoon service drain has taken the container out; --undo ends that";
 /// Reason of a backend that waits for its rival.
-const WAITING: &str = "the container waits because of its label pontoon.single; see pontoon status";
+const WAITING: &str = "the container waits because another copy may serve; see pontoon status";
 
 /// Labels of a container without a workload.
 pub(crate) static NO_LABELS: Labels = Labels::new();
@@ -257,7 +257,7 @@ pub(crate) fn with_last_resort(mut backends: Vec<Backend<'_>>) -> Vec<Backend<'_
 fn notice_of(reason: &str) -> Notice {
     match reason {
         DRAINED => Notice::new("pontoon service drain has taken the container out", "--undo ends that"),
-        WAITING => Notice::new("the container waits because of its label pontoon.single", "see pontoon status"),
+        WAITING => Notice::new("the container waits because another copy may serve", "see pontoon status"),
         BROKEN_PATH => Notice::new("the path to the host is broken", "see pontoon status"),
         _ => Notice::without_cure(reason),
     }

@@ -24,10 +24,12 @@ pub(crate) fn is_generated(name: &str) -> bool {
             && part.chars().all(|c| c.is_ascii_hexdigit())
             && part.contains(|c: char| c.is_ascii_digit())
     };
-    name.starts_with(BUILD_PREFIX)
-        || has_random_words(name)
-        || is_temporary(name)
-        || name.split(['-', '_', '.']).any(is_id)
+    name.starts_with(BUILD_PREFIX) || is_random(name) || name.split(['-', '_', '.']).any(is_id)
+}
+
+/// Returns whether an engine or podman-compose has drawn the name.
+pub(crate) fn is_random(name: &str) -> bool {
+    has_random_words(name) || is_temporary(name)
 }
 
 fn has_random_words(name: &str) -> bool {

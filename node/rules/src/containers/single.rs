@@ -1,4 +1,5 @@
-//! The label `pontoon.single`: of several rivals, only one container serves (docs/decisions/single.md).
+//! Roles: of several copies of a container with data, only one serves (docs/decisions/single.md). A container has a
+//! role if it has a writable volume, or the label `pontoon.single`.
 //!
 //! Each host decides for its own containers, and writes the result into their rows. Names, services, discovery and the
 //! kernel only ask [`waits`].
@@ -10,6 +11,9 @@
 //! - `own`, `volumes`: a container of this host, and the identity of its data
 //! - `contest`: the decision on one container
 //! - `roles`: the containers of a host
+//! - `joining`: a holder that joins a further network
+//! - `removal`: the role of a removed container
+//! - `remote`: the holders on other hosts, after their rows have gone
 //! - `succession`: the past that a container gets from its volumes
 //! - `recovery`: the roles after damage to the disk
 //! - `exchange`: the takeovers and choices that a host has missed
@@ -18,11 +22,14 @@
 mod contest;
 mod exchange;
 mod history;
+mod joining;
 mod names;
 mod namesakes;
 mod own;
 mod reasons;
 mod recovery;
+mod remote;
+mod removal;
 mod rival;
 mod roles;
 mod round;
@@ -31,15 +38,14 @@ mod succession;
 mod tests;
 mod volumes;
 
-pub use self::names::add_networks;
+pub use self::names::{add_image, add_networks};
 pub use self::namesakes::shared_names;
 pub(crate) use self::namesakes::{SHARED_NAME_CURE, shared_name_of};
 pub(crate) use self::reasons::overlaps;
 pub use self::reasons::{WaitReason, notices, sort_by_reason};
-pub use self::rival::{Rival, losers, waits};
-pub(crate) use self::rival::{add_role, has_label, rival_among, waiting_for};
+pub use self::removal::RemovedContainer;
+pub(crate) use self::rival::{FirstSeen, add_role, has_label, rival_among, waiting_for};
+pub use self::rival::{Rival, has_role, is_guarded, losers, may_serve, waits};
 pub use self::roles::Roles;
 pub use self::round::{RivalList, Round};
 pub use self::volumes::{add_volumes, mark_empty};
-#[doc(hidden)]
-pub use crate::compat::texts::single_warnings as warnings;

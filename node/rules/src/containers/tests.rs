@@ -104,7 +104,7 @@ fn a_backend_has_the_state_of_its_start_its_health_and_its_role() {
         (Active, Some(Health::Healthy), "", BackendState::Ready, "the health check passes"),
         (Active, Some(Health::Starting), "", BackendState::Starting, "the container starts"),
         (Pending, None, "", BackendState::Starting, "the container starts"),
-        (Active, None, "pontoon.single=true, role.pontoon=waiting 1 Web", BackendState::Waiting, "pontoon.single"),
+        (Active, None, "pontoon.single=true, role.pontoon=waiting 1 Web", BackendState::Waiting, "another copy"),
     ] {
         let mut state = state_with_web();
         set_labels(&mut state, WEB, given);

@@ -19,6 +19,7 @@ use super::labels::meaning::check_level;
 use super::labels::values::ContainerLabels;
 use super::labels::{allow, limits};
 use super::published::LOST_LABEL;
+use super::single::FirstSeen;
 use super::volumes::DATA_LABEL;
 use super::{compose, single};
 use crate::cluster::notice::Notice;
@@ -78,7 +79,12 @@ pub(crate) fn changes_among<'a>(
         let is_known = |endpoint: &&Endpoint| endpoint.container_id.as_ref() == Some(&container.id);
         let Some(endpoint) = state.endpoint_of_engine(me, engine_id).filter(is_known) else { continue };
 
-        let workload = workload_with_notes(state, endpoint, container, used.get(&endpoint.network), &mut notes);
+        // Podman tells the mounts of each container only after its start.
+        let had_data = state.workload(endpoint).is_some_and(|known| known.labels.contains_key(DATA_LABEL));
+        let first_seen = if endpoint.runtime.is_some() && !had_data { FirstSeen::AtStart } else { FirstSeen::Running };
+
+        let used_keys = used.get(&endpoint.network);
+        let workload = workload_with_notes(state, endpoint, container, used_keys, first_seen, &mut notes);
         let has_changed = match state.workloads.get(&(endpoint.network, endpoint.id)) {
             Some(reported) => *reported != workload,
             None => !workload.is_empty(),
@@ -92,7 +98,15 @@ pub(crate) fn changes_among<'a>(
 
 /// Returns the workload of a container that starts on an endpoint.
 pub fn workload_of(state: &State, endpoint: &Endpoint, container: &RunningContainer) -> Workload {
-    workload_with_notes(state, endpoint, container, used_keys(state).get(&endpoint.network), &mut BTreeSet::new())
+    let used = used_keys(state);
+    workload_with_notes(
+        state,
+        endpoint,
+        container,
+        used.get(&endpoint.network),
+        FirstSeen::AtStart,
+        &mut BTreeSet::new(),
+    )
 }
 
 /// Returns the workload of a container, and adds the notes about its labels without effect.
@@ -101,10 +115,12 @@ fn workload_with_notes(
     endpoint: &Endpoint,
     container: &RunningContainer,
     used_keys: Option<&BTreeSet<String>>,
+    first_seen: FirstSeen,
     notes: &mut BTreeSet<Notice>,
 ) -> Workload {
     let RunningContainer { id, name, aliases, stopping, .. } = container;
-    let needed = reported_labels(state, endpoint.network, container, state.workload(endpoint), used_keys, notes);
+    let earlier = state.workload(endpoint);
+    let needed = reported_labels(state, endpoint.network, container, earlier, used_keys, first_seen, notes);
 
     // Other hosts need to know of the stop signal only for a backend.
     let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
@@ -116,7 +132,8 @@ fn workload_with_notes(
 /// Returns the labels for the workload of a container that has no endpoint yet.
 #[doc(hidden)]
 pub fn first_labels(state: &State, network: NetworkId, container: &RunningContainer) -> Labels {
-    reported_labels(state, network, container, None, used_keys(state).get(&network), &mut BTreeSet::new())
+    let used = used_keys(state);
+    reported_labels(state, network, container, None, used.get(&network), FirstSeen::AtStart, &mut BTreeSet::new())
 }
 
 /// Returns the labels for the workload of a container, and adds the notes about its labels without effect.
@@ -126,6 +143,7 @@ fn reported_labels(
     container: &RunningContainer,
     earlier: Option<&Workload>,
     used_keys: Option<&BTreeSet<String>>,
+    first_seen: FirstSeen,
     notes: &mut BTreeSet<Notice>,
 ) -> Labels {
     let RunningContainer { name, labels, .. } = container;
@@ -141,8 +159,7 @@ fn reported_labels(
     if state.has_level(BLOCKS) {
         let network_id = network;
         let network = state.networks.get(&network).map_or("", |network| &network.name);
-        single::add_role(&mut needed, container, network, earlier);
-        copy_label(&labels.effective, &mut needed, DATA_LABEL);
+        single::add_role(&mut needed, container, network, earlier, first_seen);
         keep_marks(state, network_id, &container.id, &mut needed);
     }
 

@@ -60,7 +60,6 @@ codes! {
     VoterDemoted = "voter_demoted": "A demoted voter still votes",
     Encryption = "encryption": "The encryption needs attention",
     ContainerWaits = "container_waits": "A container waits because another copy may serve",
-    SplitVolume = "split_volume": "A service has writable volumes on several hosts",
     IdleLabel = "idle_label": "A label has no effect on its network",
     DiscoveryConflict = "discovery_conflict": "Containers with one name differ",
     Policy = "policy": "A policy needs attention",

@@ -1,4 +1,4 @@
-//! The choice among containers with the label `pontoon.single`.
+//! The choice among the copies of a container.
 
 use std::sync::Arc;
 
@@ -38,11 +38,12 @@ impl SingleService for Choices {
 
 /// Returns the name of the container that the user means.
 fn find(member: &Member, node: &str, wanted: &str) -> Result<String, DaemonError> {
-    match &member.table().roles().called_in(wanted, &member.table().current())[..] {
+    match &member.table().roles().called(wanted, &member.table().current())[..] {
         [only] => Ok(only.clone()),
         [] => {
-            let message = format!("no container {wanted:?} has run on {node} with the label {SINGLE_LABEL}");
-            let hint = "run the command on the host of the container; pontoon ps lists the containers that wait";
+            let message =
+                format!("no container {wanted:?} has started on {node} with a volume or the label {SINGLE_LABEL}");
+            let hint = "run the command on the host of the container, after a first attempt to start it there";
             Err(DaemonError::new(ErrorKind::NameNotFound, message, hint))
         }
         several => {

@@ -1,4 +1,4 @@
-//! The calls in which two nodes tell each other of their containers with the label `pontoon.single`.
+//! The calls in which two nodes tell each other of the roles of their containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use pontoon_store::{NodeMethod, StoreSlot};
 use prost::Message;
 use tokio::time::timeout;
 
+use super::removals;
 use crate::error::DaemonError;
 use crate::member::Member;
 use crate::member::containers::sharing;
@@ -56,6 +57,9 @@ pub(crate) async fn answer(member: &Member, question: ExchangeRivals) -> Result<
     let caller = NodeId(question.node);
     let list = question.list()?;
 
+    // The caller's user may just have deleted a volume here, to start the container there.
+    removals::end_roles(member).await?;
+
     let before = member.table().roles();
     member.table().hear(caller, &list).await?;
 
@@ -77,13 +81,14 @@ pub(super) async fn ask(member: &Member, slot: &StoreSlot) -> Answers {
     for node in nodes.into_iter().filter(|node| !outages.contains_key(node)) {
         let missed = uninformed.remove(&node);
 
-        calls.push(async move {
+        let call = async move {
             // An answer counts as proof that the node has the rows.
             if let Some(networks) = missed {
                 send_rows(member, slot, node, networks).await?;
             }
             Some((node, exchange(member, slot, node).await?))
-        });
+        };
+        calls.push(async move { timeout(ANSWER_TIMEOUT, call).await.ok()? });
     }
 
     let answers: Vec<_> = stream::iter(calls).buffer_unordered(MAX_CALLS).collect().await;

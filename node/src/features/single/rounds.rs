@@ -1,25 +1,25 @@
-//! Asks the other hosts about the rivals of this host's containers with the label `pontoon.single`.
+//! Asks the other hosts about the rivals of this host's containers.
 //! [`pontoon_rules::containers::single`] decides.
 
-use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::StreamExt;
-use futures::future::{join, join_all};
+use futures::future::join;
 use futures::stream::FuturesUnordered;
 use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::{MAX_TESTS, Outage};
-use pontoon_rules::containers::labels::keys::SINGLE_LABEL;
-use pontoon_rules::containers::single::{Roles, Round};
+use pontoon_rules::containers::single::{self, Roles, Round};
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::log_index::LogIndex;
 use pontoon_store::model::object::Endpoint;
+use pontoon_store::model::rejection::Reason;
 use pontoon_store::rt::wall_clock;
 use pontoon_store::tasks::Task;
 use pontoon_store::{StoreSlot, rt};
-use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
+use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 
+use super::removals;
 use super::rivals::{self, ANSWER_TIMEOUT, Answers};
 use crate::error::DaemonError;
 use crate::member::Member;
@@ -30,18 +30,11 @@ use crate::periodic::{PERIOD, Periodic, changed, repeat};
 const SHORT_INTERVAL: Duration = Duration::from_millis(200);
 /// Interval of the rounds at other times.
 const INTERVAL: Duration = Duration::from_secs(2);
-/// Time for which a removed container keeps its role. `docker compose down` does not tell whether an `up` follows.
-const REMOVAL_GRACE: Duration = Duration::from_secs(15);
 
 /// Runs until the member stops.
 pub(crate) async fn run(member: Arc<Member>, slot: StoreSlot, task: Task) {
-    let keeper = RoleKeeper {
-        member: member.clone(),
-        slot: slot.clone(),
-        changes: member.changes(),
-        rivals: Vec::new(),
-        missing: BTreeMap::new(),
-    };
+    let keeper =
+        RoleKeeper { member: member.clone(), slot: slot.clone(), changes: member.changes(), rivals: Vec::new() };
     member.unless_stopped(async { tokio::join!(repeat(task, keeper), call_absent_hosts(&member, &slot)) }).await;
 }
 
@@ -52,8 +45,6 @@ struct RoleKeeper {
     changes: rt::watch::Receiver<LogIndex>,
     /// The known rivals at the begin of the latest run.
     rivals: Vec<v1::Rival>,
-    /// Names of the containers that the engine no longer has, each with the time of the discovery.
-    missing: BTreeMap<String, Instant>,
 }
 
 impl Periodic for RoleKeeper {
@@ -61,10 +52,14 @@ impl Periodic for RoleKeeper {
 
     async fn run(&mut self) -> Result<Duration, DaemonError> {
         self.rivals = self.member.table().rivals();
-        self.end_removed().await?;
-        play_round(&self.member, &self.slot).await?;
+        let answers = play_round(&self.member, &self.slot, Roles::needs_answers).await?;
 
         let roles = self.member.table().roles();
+        if roles.is_undecided() {
+            // The leader notes only the hosts that it cannot reach itself.
+            let asked = roles.nodes_to_ask(&self.member.view(), self.member.node());
+            hosts::test_new(&self.member, asked.into_iter().filter(|node| !answers.contains_key(node))).await;
+        }
         if roles.is_empty() && !roles.needs_answers() {
             return Ok(PERIOD);
         }
@@ -78,40 +73,23 @@ impl Periodic for RoleKeeper {
     }
 }
 
-impl RoleKeeper {
-    /// Ends the roles of the containers that have been gone for [`REMOVAL_GRACE`].
-    async fn end_removed(&mut self) -> Result<(), DaemonError> {
-        let details = self.member.local_endpoints.details();
-        let has_docker = || self.member.view().engine_networks.keys().any(|(_, node)| *node == self.member.node());
-        let knows_all = details.has_answered() || (self.member.containers.has_runtime.initialized() && !has_docker());
-        let missing = knows_all.then(|| self.member.table().roles().missing(&details));
-
-        let since = |name: &String| self.missing.get(name).copied().unwrap_or_else(Instant::now);
-        self.missing = missing.into_iter().flatten().map(|name| (name.clone(), since(&name))).collect();
-
-        for (name, _) in self.missing.iter().filter(|(_, since)| since.elapsed() >= REMOVAL_GRACE) {
-            self.member.table().change_roles(|roles| roles.end(name)).await?;
-        }
-        Ok(())
-    }
-}
-
-/// Follows the table, asks the other hosts if necessary, and decides.
-async fn play_round(member: &Member, slot: &StoreSlot) -> Result<(), DaemonError> {
+/// Follows the table, asks the other hosts if necessary, and decides. Returns the answers.
+async fn play_round(member: &Member, slot: &StoreSlot, must_ask: fn(&Roles) -> bool) -> Result<Answers, DaemonError> {
     let table = member.table();
     table.follow_rows().await?;
+    removals::end_roles(member).await?;
+
     let asked = table.roles();
+    let answers = if must_ask(&asked) { rivals::ask(member, slot).await } else { Answers::new() };
 
-    if asked.has_new() {
-        test_living_rivals(member, slot).await;
-    }
-    let answers = if asked.needs_answers() { rivals::ask(member, slot).await } else { Answers::new() };
-
-    conclude(member, &answers, |roles, round| {
+    let details = member.local_endpoints.details();
+    let decision = |roles: &mut Roles, round: &Round<'_>| {
+        roles.note_all_paths(&details);
         roles.decide(&asked, round);
         roles.record_time(round, wall_clock());
-    })
-    .await
+    };
+    conclude(member, &answers, decision).await?;
+    Ok(answers)
 }
 
 /// Changes the roles with the answers of a round.
@@ -129,17 +107,6 @@ async fn conclude(
         .table()
         .change_roles(|roles| change(roles, &Round::of(&member.view(), member.node(), &outages, answers)))
         .await
-}
-
-/// Tests the hosts of rivals again whose daemon has failed. A host that shuts down looks alive for seconds after its
-/// end, and a new container that has once waited for a living host waits for good.
-async fn test_living_rivals(member: &Member, slot: &StoreSlot) {
-    let outages = member.paths().outages();
-    let seems_alive = |node: &NodeId| outages.get(node).is_some_and(|outage| *outage != Outage::HostDown);
-    let nodes: BTreeSet<NodeId> =
-        member.table().rivals().iter().map(|rival| NodeId(rival.node)).filter(seems_alive).collect();
-
-    join_all(nodes.into_iter().take(MAX_TESTS).map(|node| hosts::is_silent(member, slot, node))).await;
 }
 
 /// Tells the hosts that have missed a new holder. A host that is only cut off lets its own clients write to the old
@@ -169,21 +136,28 @@ async fn call_absent_hosts(member: &Member, slot: &StoreSlot) {
     }
 }
 
-/// Decides on a starting container, so that it serves or waits from its first packet. A container without a decision
-/// waits.
+/// Decides on a starting container, so that it serves or waits from its first packet, or does not start.
 pub(crate) async fn decide_before_start(
     member: &Member,
     slot: &StoreSlot,
     endpoint: &Endpoint,
 ) -> Result<(), DaemonError> {
-    let table = member.table().current();
-    let row = table.holdings.get(&endpoint.network).and_then(|holding| holding.row(endpoint.id));
-    if !row.and_then(|row| row.workload.as_ref()).is_some_and(|workload| workload.labels.contains_key(SINGLE_LABEL)) {
+    if !single::has_role(&member.view(), endpoint) {
         return Ok(());
     }
 
-    // The task continues the round, and shows a failure.
-    let _ = timeout(ANSWER_TIMEOUT, play_round(member, slot)).await;
+    member.table().follow_start(&endpoint.name).await?;
+    if !single::may_serve(&member.view(), endpoint) {
+        let answers = play_round(member, slot, |_| true).await?;
+        let outages = member.paths().outages();
+        let roles = member.table().roles();
+
+        let view = member.view();
+        if let Some(refusal) = roles.refusal(&endpoint.name, &Round::of(&view, member.node(), &outages, &answers)) {
+            return Err(DaemonError::new(Reason::EndpointNameTaken, refusal.evidence, refusal.cure));
+        }
+    }
+
     member.reconciler.pass_for([endpoint.id]).await?;
     Ok(())
 }

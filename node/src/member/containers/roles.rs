@@ -1,11 +1,12 @@
-//! The roles of this host's containers with the label `pontoon.single`. They share the file of the table, so a role and
+//! The roles of this host's containers. They share the file of the table, so a role and
 //! its rows change together, and also on a full disk.
 
 use std::path::Path;
 use std::sync::Arc;
 
 use pontoon_proto::v1;
-use pontoon_rules::containers::single::{RivalList, Roles};
+use pontoon_rules::containers::facts::RunningContainer;
+use pontoon_rules::containers::single::{self, RivalList, Roles};
 use pontoon_rules::containers::table::{Context, Table};
 use pontoon_rules::diagnosis::events::of_roles;
 use pontoon_store::model::id::NodeId;
@@ -55,6 +56,24 @@ impl HostTable<'_> {
     /// Lets the roles follow the containers of the table.
     pub(crate) async fn follow_rows(self) -> Result<(), DaemonError> {
         self.commit_roles(Unwritten::Discard, Roles::follow).await
+    }
+
+    /// Follows the start of a container with a role.
+    pub(crate) async fn follow_start(self, name: &str) -> Result<(), DaemonError> {
+        self.commit_roles(Unwritten::Discard, |roles, table| roles.follow_start(table, name)).await
+    }
+
+    /// Records where the data of a starting container outlasts the container.
+    pub(crate) async fn note_paths(self, container: &RunningContainer) -> Result<(), DaemonError> {
+        if !single::is_guarded(&container.aliases, &container.labels.effective) {
+            return Ok(());
+        }
+
+        let change = |roles: &mut Roles, table: &Table| {
+            roles.follow(table);
+            roles.note_paths(container);
+        };
+        self.commit_roles(Unwritten::Discard, change).await
     }
 
     /// Follows the list of another node. That can only close containers, so it also holds if the disk fails. The error
@@ -122,7 +141,7 @@ fn past_file(table_folder: &Path) -> JsonFile<Roles> {
 fn read(file: &JsonFile<Roles>) -> Option<Roles> {
     file.read().unwrap_or_else(|error| {
         let path = file.path().display();
-        warn!(%path, %error, "cannot read the roles of the containers with the label pontoon.single");
+        warn!(%path, %error, "cannot read which containers with data may serve");
         None
     })
 }

@@ -12,16 +12,22 @@ use pontoon_tests::lab::{Cluster, ComposeVersion, Disk, IMAGE, Ledger, Options, 
 use pontoon_tests::{elapse, time_limit, wait_for};
 use serde_json::Value;
 
-use super::{BOTH, LATER, begin_on, loses_its_link, warns};
+use super::{BOTH, LATER, begin_on, loses_its_link, take_over, warns};
 use crate::docker::restarts::address;
 use crate::docker::{NEWEST, knows_the_engines, on_engines};
 use crate::services::{mentions, shows};
 
-/// A pause of a deployment that outlasts the role of a removed container.
-const PAUSE: Duration = Duration::from_secs(20);
+/// A pause of a deployment, with several rounds of the roles.
+const PAUSE: Duration = Duration::from_secs(5);
 
 /// Returns a project with a database on external networks. `more`: further keys of the service.
-fn database(cluster: &Cluster, host: usize, project: &str, networks: &[&str], more: &str) -> Result<Project> {
+pub(super) fn database(
+    cluster: &Cluster,
+    host: usize,
+    project: &str,
+    networks: &[&str],
+    more: &str,
+) -> Result<Project> {
     let declared: String = networks.iter().map(|name| format!("  {name}: {{external: true}}\n")).collect();
     let db = format!("image: {IMAGE}, restart: always, volumes: ['data:/data'], networks: {networks:?}, {more}");
 
@@ -32,7 +38,7 @@ fn database(cluster: &Cluster, host: usize, project: &str, networks: &[&str], mo
 const SINGLE: &str = "labels: {pontoon.single: 'true'}";
 
 /// Waits until the name `db` leads a container `client` of a host to exactly these containers, each with its host.
-fn db_leads_to(cluster: &Cluster, host: usize, containers: &[(usize, &str)]) -> Result<()> {
+pub(super) fn db_leads_to(cluster: &Cluster, host: usize, containers: &[(usize, &str)]) -> Result<()> {
     let expected = containers.iter().map(|(host, name)| address(cluster, *host, name));
     let mut expected: Vec<IpAddr> = expected.collect::<Result<_>>()?;
     expected.sort();
@@ -45,7 +51,7 @@ fn db_leads_to(cluster: &Cluster, host: usize, containers: &[(usize, &str)]) -> 
     })
 }
 
-fn with_network_and_clients(cluster: &Cluster) -> Result<()> {
+pub(super) fn with_network_and_clients(cluster: &Cluster) -> Result<()> {
     cluster.cli(0).run("network create store --wait")?;
     BOTH.into_iter().try_for_each(|host| {
         cluster.engine(host).docker(&format!("run -d --restart always --name client --net store {IMAGE}")).map(drop)
@@ -58,8 +64,7 @@ fn a_deployment_with_a_pause_does_not_bring_the_old_database_back() -> Result<()
         let [old_db, new_db] = begin_on(cluster, 0)?;
         cluster.cut_power(0)?;
         let size = old_db.size()?;
-        new_db.compose(cluster, "up -d")?;
-        new_db.serves(&[1], LATER)?;
+        take_over(cluster, &new_db, 1)?;
 
         cluster.boot(0)?;
         new_db.serves(&BOTH, LATER)?;
@@ -147,8 +152,7 @@ fn the_old_host_boots_and_deploys_during_the_pause_of_the_new_database_before_re
         let [old_db, new_db] = begin_on(cluster, 0)?;
         cluster.cut_power(0)?;
         let size = old_db.size()?;
-        new_db.compose(cluster, "up -d")?;
-        new_db.serves(&[1], LATER)?;
+        take_over(cluster, &new_db, 1)?;
         new_db.compose(cluster, "down")?;
         elapse(PAUSE);
 
@@ -189,7 +193,7 @@ fn after_a_power_cut_of_both_hosts_why_advises_the_holder_before_release() -> Re
 }
 
 #[test]
-fn a_copy_with_new_volumes_has_no_past_and_takes_a_vacant_role_before_release() -> Result<()> {
+fn a_copy_with_new_volumes_has_no_past_and_serves_when_no_other_data_is_left_before_release() -> Result<()> {
     on_engines(&[NEWEST; 2], |cluster| {
         with_network_and_clients(cluster)?;
         let [old, new] = BOTH.map(|host| database(cluster, host, "shop", &["store"], SINGLE));
@@ -203,7 +207,8 @@ fn a_copy_with_new_volumes_has_no_past_and_takes_a_vacant_role_before_release() 
         warns(cluster, 0, &["shop-db-1 on h1 has never served"])?;
         db_leads_to(cluster, 0, &[(1, "shop-db-1")])?;
 
-        new.run("down")?;
+        new.run("down --volumes")?;
+        old.run("restart")?;
         db_leads_to(cluster, 1, &[(0, "shop-db-1")])
     })
 }
@@ -284,6 +289,7 @@ fn a_stale_copy_stays_stale_in_a_copied_volume_and_after_a_rejoin_before_release
         cluster.cut(0)?;
         let done = wait_for("the recovery", LATER, || cluster.cli(1).run("recover --force"))?;
         start(cluster, 1, "data")?;
+        cluster.cli(1).run("choose db")?;
         cluster.heal(0)?;
         shows(cluster, 0, "status", |status| status["verdict"].to_string().contains("h2 has recovered the cluster"))?;
         cluster.cli(0).run(&format!("join {}", done["join_token"].as_str().context("no token")?))?;

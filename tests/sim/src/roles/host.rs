@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use pontoon_rules::containers::labels::values::ContainerLabels;
 use pontoon_rules::containers::seen::{Inspected, Observation, SeenAttachment, SeenContainer};
 use pontoon_rules::containers::single::{self, Roles};
 use pontoon_rules::containers::table::{Holding, Table};
+use pontoon_rules::containers::volumes::{self, MountSource};
 use pontoon_rules::containers::workloads::workload_of;
 use pontoon_rules::engine::detail_changes;
 use pontoon_store::model::fixtures;
@@ -19,7 +21,6 @@ use pontoon_store::model::level::FEATURE_LEVEL;
 use pontoon_store::model::object::{Cluster, Endpoint, EndpointState, Labels, Network};
 use pontoon_store::model::report::{ReportContainers, Row};
 use pontoon_store::model::state::State;
-use pontoon_store::model::time::Timestamp;
 
 /// The network in the log. A draft has the same name, and another id.
 pub(super) const NETWORK: NetworkId = NetworkId(1);
@@ -35,6 +36,7 @@ pub(super) struct Container {
     pub(super) copy: usize,
     /// True if the container is the first one with its volume.
     pub(super) is_first: bool,
+    pub(super) has_label: bool,
     pub(super) runs: bool,
 }
 
@@ -44,17 +46,18 @@ impl Container {
     }
 
     fn labels(&self, has_networks: bool) -> Arc<ContainerLabels> {
-        let given = [
-            ("pontoon.single", "true"),
-            ("com.docker.compose.project", self.project),
-            ("com.docker.compose.service", "db"),
-        ];
-        let mut labels = Labels::from(given.map(|(key, value)| (key.to_owned(), value.to_owned())));
+        let given = [("com.docker.compose.project", self.project), ("com.docker.compose.service", "db")];
+        let given = given.into_iter().chain(self.has_label.then_some(("pontoon.single", "true")));
+        let mut labels: Labels = given.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+
+        let birth = Some(Duration::from_secs(self.copy as u64));
+        let sources = [MountSource { path: volume_path(self.copy), is_folder: Some(true), birth }];
+        volumes::add_mounts(&mut labels, &self.name(), &sources);
+        single::add_volumes(&mut labels, &sources);
 
         if has_networks {
             single::add_networks(&mut labels, [NETWORK_NAME.to_owned()].into_iter());
         }
-        single::add_volumes(&mut labels, &[Duration::from_secs(self.copy as u64)]);
         if self.is_first {
             single::mark_empty(&mut labels);
         }
@@ -91,8 +94,6 @@ pub(super) struct Host {
     pub(super) disk: Stored,
     /// The row of each other host, as of its latest report.
     pub(super) peers: BTreeMap<NodeId, Row>,
-    /// Names of the removed containers that still have a role, each with the time of the discovery.
-    pub(super) missing: BTreeMap<String, Timestamp>,
     /// The state without networks and containers.
     cluster: State,
 }
@@ -116,7 +117,6 @@ impl Host {
             memory: Stored::default(),
             disk: Stored::default(),
             peers: BTreeMap::new(),
-            missing: BTreeMap::new(),
             cluster,
         }
     }
@@ -171,7 +171,6 @@ impl Host {
         roles.start_in(&self.boots.to_string());
         roles.recover(&self.disk.table);
 
-        self.missing.clear();
         let table = self.disk.table.clone();
         self.change_in_memory(|memory| *memory = Stored { table, roles });
     }
@@ -227,6 +226,11 @@ impl Host {
         details.apply(detail_changes(&details, &Observation::default(), &seen));
         details
     }
+}
+
+/// Returns the path of a copy's volume.
+pub(super) fn volume_path(copy: usize) -> PathBuf {
+    format!("/volumes/{copy}").into()
 }
 
 fn address(number: u64) -> Ipv4Addr {

@@ -1,4 +1,5 @@
-//! The judge: a client reads every acknowledged write, unless a user has started or chosen another copy against it.
+//! The judge: a client reads every acknowledged write, unless a user has chosen another copy against it, or has
+//! deleted its volume.
 //!
 //! The judge knows no role and no generation. A start or a choice gives a copy a *mandate*, which overrules the mandates
 //! that the user could see on that host. Two mandates of hosts that did not hear each other have no order.
@@ -29,7 +30,7 @@ struct Mandate {
     is_choice: bool,
     /// Earlier mandates against which the user has started or chosen the copy.
     overruled: BTreeSet<usize>,
-    /// The overruled mandates whose copies had not given up their role: they have lost it to a takeover or a choice.
+    /// The overruled mandates whose copies had not given up their role: they have lost it to a choice.
     ousted: BTreeSet<usize>,
     /// Number of the latest write that the copy has acknowledged under this mandate.
     last_write: Option<u64>,
@@ -82,11 +83,16 @@ impl Judge {
         (0..self.mandates.len()).filter(move |mandate| self.host_of(*mandate) == host)
     }
 
+    /// Returns the latest mandate, if it overrules all others.
+    fn undisputed(&self) -> Option<&Mandate> {
+        self.mandates.last().filter(|latest| latest.overruled.len() + 1 == self.mandates.len())
+    }
+
     fn host_of(&self, mandate: usize) -> usize {
         self.copies[self.mandates[mandate].copy].host
     }
 
-    /// Returns whether a copy has lost its role to a takeover or a choice, and its host has heard of that.
+    /// Returns whether a copy has lost its role to a choice, and its host has heard of that.
     fn has_lost(&self, copy: usize) -> bool {
         let DataCopy { host, mandate: Some(own), .. } = self.copies[copy] else { return false };
         self.heard[host].iter().any(|later| self.mandates[*later].ousted.contains(&own))
@@ -112,16 +118,27 @@ impl World {
         (0..self.hosts.len()).filter(|host| self.hosts[*host].serving().is_some()).collect()
     }
 
-    /// Gives a mandate to each started copy that serves. No start helps a copy that has lost its role.
+    /// Gives a mandate to each started copy that serves. No start helps a copy that has lost its role, and none counts
+    /// against data that the host knows of.
     pub(super) fn note_services(&mut self) {
         for host in 0..self.hosts.len() {
             let started = self.hosts[host].container.as_ref().map(|container| container.copy);
             let Some(copy) = started.filter(|copy| self.judge.copies[*copy].is_started) else { continue };
 
-            if self.hosts[host].serving().is_some() && !self.judge.has_lost(copy) {
+            if self.hosts[host].serving().is_some() && !self.judge.has_lost(copy) && !self.knows_other_data(host, copy)
+            {
                 self.add_mandate(host, copy, false);
             }
         }
+    }
+
+    /// Returns whether a host knows the undisputed mandate of another copy whose volume still exists.
+    fn knows_other_data(&self, host: usize, copy: usize) -> bool {
+        let Some(latest) = self.judge.undisputed().filter(|latest| latest.copy != copy) else { return false };
+        let position = self.judge.mandates.len() - 1;
+
+        let exists = self.hosts[self.judge.host_of(position)].volumes.values().any(|own| *own == latest.copy);
+        exists && self.judge.heard[host].contains(&position)
     }
 
     pub(super) fn note_choice(&mut self, host: usize, copy: usize) {
@@ -146,12 +163,9 @@ impl World {
             let has_container =
                 self.hosts[other].container.as_ref().is_some_and(|own| own.copy == judge.mandates[*earlier].copy);
             let is_latest = !judge.mandates.iter().any(|later| later.overruled.contains(earlier));
-            has_container && is_latest && other != host && (is_choice || !answers(other))
+            has_container && is_latest && other != host && is_choice
         };
         let ousted: BTreeSet<usize> = overruled.iter().copied().filter(is_ousted).collect();
-        if !is_choice && !ousted.is_empty() {
-            self.record.count("takeovers of a database");
-        }
 
         let position = self.judge.mandates.len();
         self.event(host, &format!("mandate {position} for copy {copy} overrules {overruled:?}, and ousts {ousted:?}"));
@@ -167,8 +181,7 @@ impl World {
 
     /// Returns the host whose running copy has a mandate against all others.
     pub(super) fn undisputed_host(&self) -> Option<usize> {
-        let latest =
-            self.judge.mandates.last().filter(|latest| latest.overruled.len() + 1 == self.judge.mandates.len())?;
+        let latest = self.judge.undisputed()?;
         let host = self.judge.copies[latest.copy].host;
 
         self.hosts[host].container.as_ref().is_some_and(|own| own.runs && own.copy == latest.copy).then_some(host)

@@ -39,8 +39,13 @@ fn a_seed_gives_the_same_run_twice() {
 }
 
 #[test]
-fn a_timer_that_revives_a_stale_copy_is_found() {
-    expect_found(Bug::TimerRevivesStaleCopy);
+fn a_stale_copy_that_forgets_its_past_is_found() {
+    expect_found(Bug::StaleCopyForgets);
+}
+
+#[test]
+fn a_role_that_ends_before_its_volume_is_found() {
+    expect_found(Bug::RemovalEndsRole);
 }
 
 #[test]

@@ -8,7 +8,7 @@ use crate::bug::Bug;
 
 /// The usual name of the project, and the name of another folder with the same compose file.
 const PROJECTS: [&str; 2] = ["shop", "shop-main"];
-/// A pause that outlasts the role of a removed container.
+/// A pause in which all hosts agree.
 const LONG_PAUSE: Duration = Duration::from_secs(60);
 
 impl World {
@@ -16,13 +16,27 @@ impl World {
         self.hosts[host].is_on && !self.hosts[host].is_full
     }
 
+    /// Writes the row of a host's container.
+    fn write_row(&mut self, host: usize) {
+        let has_networks = self.bug != Some(Bug::RenamedProjectIsNoRival);
+        self.hosts[host].write_row(has_networks).expect("the caller has checked the disk");
+    }
+
     /// Writes the row of a host's container, and lets the driver decide.
     fn connect(&mut self, host: usize) {
-        let has_networks = self.bug != Some(Bug::RenamedProjectIsNoRival);
+        self.write_row(host);
+        self.start(host);
+    }
 
-        self.hosts[host].write_row(has_networks).expect("the caller has checked the disk");
-        if self.hosts[host].container.as_ref().is_some_and(|container| container.runs) {
-            self.play_round(host);
+    /// Lets the driver decide on a running container, and stops the container if its start fails.
+    fn start(&mut self, host: usize) {
+        let Some(container) = self.hosts[host].container.clone().filter(|container| container.runs) else { return };
+
+        if !self.may_start(host, &container.name()) && self.can_write(host) {
+            self.hosts[host].container = Some(Container { runs: false, ..container });
+            self.record.count("refused databases");
+            self.event(host, "refuses the start");
+            self.write_row(host);
         }
     }
 
@@ -38,7 +52,9 @@ impl World {
         let copy = *self.hosts[host].volumes.entry(project).or_insert_with(|| self.judge.new_copy(host));
 
         self.containers += 1;
-        self.hosts[host].container = Some(Container { id: self.containers, project, copy, is_first, runs: true });
+        let has_label = self.has_label;
+        self.hosts[host].container =
+            Some(Container { id: self.containers, project, copy, is_first, has_label, runs: true });
         self.judge.starts(copy);
 
         self.event(host, &format!("up {project} with copy {copy}"));
@@ -66,7 +82,7 @@ impl World {
         self.up(host);
     }
 
-    /// The host of the serving copy fails, and a user starts a copy on another host.
+    /// The host of the serving copy fails, and a user starts a copy on another host. Only some of them choose it.
     pub(super) fn take_over(&mut self, host: usize) {
         let Some(failing) = self.serving_hosts().into_iter().find(|serving| *serving != host) else { return };
 
@@ -77,7 +93,18 @@ impl World {
             self.event(failing, "is cut off");
         }
         self.up(host);
+        if self.rng.once_in(2) {
+            self.choose_and_start(host);
+        }
         self.call_database(host);
+    }
+
+    /// Follows the advice of a failed start.
+    fn choose_and_start(&mut self, host: usize) {
+        self.choose(host);
+        if self.hosts[host].container.as_ref().is_some_and(|container| !container.runs) {
+            self.up(host);
+        }
     }
 
     /// `docker compose stop`.
@@ -158,6 +185,7 @@ impl World {
         own.start_daemon();
         self.event(host, "boots");
         self.play_round(host);
+        self.start(host);
     }
 
     pub(super) fn restart_daemon(&mut self, host: usize) {
@@ -194,7 +222,7 @@ impl World {
 
         let host = self.pick_host();
         self.up(host);
-        self.choose(host);
+        self.choose_and_start(host);
         self.settle(LONG_PAUSE);
         if self.serving_hosts() != [host] {
             self.record.violate(format!("after the faults, a choice on h{} has no effect", host + 1));

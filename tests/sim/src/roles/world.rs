@@ -10,13 +10,11 @@ use pontoon_store::model::time::Timestamp;
 use pontoon_store::rt::sim::SimRng;
 use serde_json::json;
 
-use super::host::{DiskFull, Host, NETWORK};
+use super::host::{DiskFull, Host, NETWORK, volume_path};
 use super::judge::Judge;
 use crate::bug::Bug;
 use crate::record::Record;
 
-/// Time for which a removed container keeps its role.
-const REMOVAL_GRACE: Duration = Duration::from_secs(15);
 /// Number of rounds in which the hosts agree.
 const ROUNDS_TO_AGREE: usize = 4;
 
@@ -27,6 +25,8 @@ pub(super) type Answers = BTreeMap<NodeId, RivalList>;
 pub(super) struct World {
     pub(super) hosts: Vec<Host>,
     pub(super) judge: Judge,
+    /// True if the databases have the label `pontoon.single`.
+    pub(super) has_label: bool,
     /// Number of containers so far.
     pub(super) containers: u64,
     pub(super) now: Timestamp,
@@ -48,7 +48,17 @@ impl World {
         hosts.iter_mut().for_each(Host::start_daemon);
 
         let judge = Judge::new(hosts.len());
-        Self { hosts, judge, containers: 0, now: Timestamp(1_000_000_000), rng: SimRng::new(seed), bug, record }
+        let has_label = seed % 5 < 2;
+        Self {
+            hosts,
+            judge,
+            has_label,
+            containers: 0,
+            now: Timestamp(1_000_000_000),
+            rng: SimRng::new(seed),
+            bug,
+            record,
+        }
     }
 
     pub(super) fn pick_host(&mut self) -> usize {
@@ -110,7 +120,7 @@ impl World {
         let mut answers = Answers::new();
 
         for other in self.neighbours(host) {
-            if self.hear(other, host, &self.list(host, other)).is_ok() {
+            if self.end_roles(other).is_ok() && self.hear(other, host, &self.list(host, other)).is_ok() {
                 let answer = self.list(other, host);
                 // The next write reports the full disk.
                 let _ = self.hear(host, other, &answer);
@@ -146,15 +156,16 @@ impl World {
         roles
     }
 
-    /// Runs the task of the roles once.
-    pub(super) fn play_round(&mut self, host: usize) {
-        if !self.hosts[host].is_on || self.follow(host).is_err() {
-            return;
+    /// Runs the task of the roles once. Returns the answers of the other hosts.
+    pub(super) fn play_round(&mut self, host: usize) -> Answers {
+        if !self.hosts[host].is_on || self.follow(host).and_then(|()| self.end_roles(host)).is_err() {
+            return Answers::new();
         }
 
         let asked = self.hosts[host].memory.roles.clone();
         let answers = if asked.needs_answers() { self.ask(host) } else { Answers::new() };
         let decided = self.concluded(host, &answers, |roles, round| {
+            roles.note_all_paths(&self.hosts[host].details());
             roles.decide(&asked, round);
             roles.record_time(round, self.now);
         });
@@ -163,31 +174,42 @@ impl World {
         let _ = self.hosts[host].commit(|stored| stored.roles = decided);
         self.event(host, "decides");
         self.note_services();
+        answers
     }
 
-    /// Ends the roles of the containers that have been gone for long, and follows the others.
+    /// Decides on a starting container. Returns false if the start fails.
+    pub(super) fn may_start(&mut self, host: usize, name: &str) -> bool {
+        // On a full disk, the container keeps its role.
+        let _ = self.hosts[host].commit(|stored| stored.roles.follow_start(&stored.table, name));
+        let answers = self.play_round(host);
+
+        let own = &self.hosts[host];
+        own.memory.roles.refusal(name, &Round::of(&own.view(), own.node, &self.outages(host), &answers)).is_none()
+    }
+
     fn follow(&mut self, host: usize) -> Result<(), DiskFull> {
-        let now = self.now;
-        let forgets = self.bug == Some(Bug::TimerRevivesStaleCopy);
-        let own = &mut self.hosts[host];
-        let details = own.details();
+        let forgets = self.bug == Some(Bug::StaleCopyForgets);
 
-        let since = |name: &String| own.missing.get(name).copied().unwrap_or(now);
-        own.missing = own.memory.roles.missing(&details).into_iter().map(|name| (name.clone(), since(&name))).collect();
-        let ended: Vec<String> = own
-            .missing
-            .iter()
-            .filter(|(_, since)| now.since(**since) >= REMOVAL_GRACE)
-            .map(|(name, _)| name.clone())
-            .collect();
-
-        own.commit(|stored| {
-            ended.iter().for_each(|name| stored.roles.end(name));
+        self.hosts[host].commit(|stored| {
             stored.roles.follow(&stored.table);
             if forgets {
                 stored.roles = without_history(&stored.roles);
             }
         })
+    }
+
+    /// Ends the roles of the removed containers whose volumes are gone.
+    fn end_roles(&mut self, host: usize) -> Result<(), DiskFull> {
+        let ignores_volumes = self.bug == Some(Bug::RemovalEndsRole);
+        let own = &mut self.hosts[host];
+        let present = Vec::from_iter(own.volumes.values().map(|copy| volume_path(*copy)));
+
+        let mut ended = own.memory.roles.removed(&own.details(), &own.memory.table);
+        ended.retain(|removed| ignores_volumes || removed.paths.iter().all(|path| !present.contains(path)));
+        if ended.is_empty() {
+            return Ok(());
+        }
+        own.commit(|stored| ended.iter().for_each(|removed| stored.roles.end(&removed.name)))
     }
 
     /// Lets the daemons work before and after a pause. Each client then calls the database.

@@ -1,4 +1,4 @@
-//! The takeovers and choices that a host has missed. Rows tell of a new holder only while the holder exists, and only on
+//! The starts and choices that a host has missed. Rows tell of a new holder only while the holder exists, and only on
 //! a network of the log. A deployment removes the rows, and the rows of a draft stay on their host.
 
 use pontoon_model::id::NodeId;
@@ -27,6 +27,8 @@ impl Roles {
 
     /// Follows the list of another node. The containers that have lost their role to that node become stale.
     pub fn hear(&mut self, me: NodeId, sender: NodeId, list: &RivalList) {
+        self.remember_list(sender, list);
+
         for (holder, served) in &list.missed {
             for (name, own) in self.containers.iter_mut().chain(&mut self.removed) {
                 if has_lost_to(name, own, me, &holder.rival()) {
@@ -52,7 +54,8 @@ impl Roles {
         for node in self.uninformed().into_keys() {
             for endpoint in state.endpoints_of_node(node) {
                 let Some(old) = Rival::of(state, endpoint).filter(|old| old.role.phase.holds()) else { continue };
-                if self.missed_by(me, node).any(|(new, _)| new.competes_with(&old) && new.rank() > old.rank()) {
+                let is_later = |new: &Rival| new.competes_with(&old) && new.role.generation > old.role.generation;
+                if self.missed_by(me, node).any(|(new, _)| is_later(&new)) {
                     let role = Role { phase: Phase::Waiting, ..old.role };
                     found.push((ObjectKey::Workload(endpoint.network, endpoint.id), role.to_string()));
                 }
@@ -80,8 +83,8 @@ impl Roles {
 fn has_lost_to(name: &str, own: &OwnContainer, me: NodeId, holder: &Rival) -> bool {
     // A waiting container has the highest generation that it has seen, which can be the holder's.
     let is_earlier = |own: &Rival| match own.role.phase {
-        Phase::Waiting | Phase::Candidate => own.role.generation <= holder.role.generation,
-        Phase::New | Phase::Confirming | Phase::Serving => own.rank() < holder.rank(),
+        Phase::Waiting => own.role.generation <= holder.role.generation,
+        Phase::New | Phase::Confirming | Phase::Serving => holder.outranks(own),
     };
     let had_role = own.role.phase.holds() || own.history.may_have_served();
 
@@ -94,6 +97,5 @@ fn give_way(own: &mut OwnContainer, holder: &Rival, served: Served) {
 
     own.make_stale();
     own.role.generation = own.role.generation.max(holder.role.generation);
-    own.holder = Some(holder.node.0);
     own.history.successor = Some(Successor { node: holder.node.0, container: holder.container.clone(), served });
 }

@@ -9,11 +9,14 @@ use pontoon_model::workload::Workload;
 use crate::containers::compose;
 use crate::containers::facts::RunningContainer;
 use crate::containers::labels::keys::SINGLE_LABEL;
+use crate::containers::volumes::DATA_LABEL;
 
 /// Key of the label of a workload that has the container's [`Names`].
 pub(super) const NAMES_LABEL: &str = "names.pontoon";
 /// Key of a label that the daemon gives to a container on its own host: the names of all its networks, of any driver.
 const NETWORKS_LABEL: &str = "networks.pontoon";
+/// Key of a label that the daemon gives to a container on its own host: the name of its image, without the version.
+const IMAGE_LABEL: &str = "image.pontoon";
 
 /// Maximum length of a signature, in bytes. The value of a label has 512 bytes, also for the name of the network.
 const MAX_SIGNATURE_BYTES: usize = 380;
@@ -61,14 +64,25 @@ impl fmt::Display for Names {
     }
 }
 
-/// Adds the names of all networks of a container to its labels, if the container has the label `pontoon.single`.
+/// Adds the names of all networks of a container to its labels, if the container can have a role.
 pub fn add_networks(labels: &mut Labels, networks: impl Iterator<Item = String>) {
-    if labels.contains_key(SINGLE_LABEL) {
+    if labels.contains_key(SINGLE_LABEL) || labels.contains_key(DATA_LABEL) {
         labels.insert(NETWORKS_LABEL.to_owned(), Vec::from_iter(networks).join(" "));
     }
 }
 
-/// Returns a signature such as `db database @store`.
+/// Adds the name of its image to the labels of a container with data, but without the label `pontoon.single`. Unrelated
+/// projects behind one proxy often have the same name for their services, such as `app`.
+pub fn add_image(labels: &mut Labels, image: &str) {
+    if labels.contains_key(DATA_LABEL) && !labels.contains_key(SINGLE_LABEL) {
+        let without_digest = image.split('@').next().unwrap_or_default();
+        let without_registry = without_digest.rsplit('/').next().unwrap_or_default();
+        let name = without_registry.split(':').next().unwrap_or_default();
+        labels.insert(IMAGE_LABEL.to_owned(), name.to_owned());
+    }
+}
+
+/// Returns a signature such as `db database @store #postgres`.
 fn signature(container: &RunningContainer, network: &str) -> Option<String> {
     let labels = &container.labels.effective;
     let service = labels.get(compose::SERVICE)?;
@@ -87,6 +101,7 @@ fn signature(container: &RunningContainer, network: &str) -> Option<String> {
     let networks = labels.get(NETWORKS_LABEL)?.split_whitespace().chain([network]);
     let networks: BTreeSet<String> = networks.map(|network| format!("@{network}")).collect();
 
-    let signature = Vec::from_iter(names.into_iter().chain(networks)).join(" ");
+    let image = labels.get(IMAGE_LABEL).map(|image| format!("#{image}"));
+    let signature = Vec::from_iter(names.into_iter().chain(networks).chain(image)).join(" ");
     (signature.len() <= MAX_SIGNATURE_BYTES && !signature.contains(char::is_control)).then_some(signature)
 }

@@ -7,7 +7,7 @@ use pontoon_model::object::Endpoint;
 use pontoon_model::state::State;
 
 use super::reasons::node_name;
-use super::rival::{Rival, labelled, waits};
+use super::rival::{Rival, guarded, waits};
 use crate::cluster::notice::Notice;
 use crate::containers::labels::keys::SINGLE_LABEL;
 
@@ -18,7 +18,7 @@ pub(crate) const SHARED_NAME_CURE: &str = "for copies of one database, use one p
 /// Returns a warning for each name that leads to several containers with the label.
 pub fn shared_names(state: &State) -> BTreeSet<Notice> {
     let mut networks = BTreeMap::<NetworkId, Vec<&Endpoint>>::new();
-    for endpoint in labelled(state).filter(|endpoint| serves(state, endpoint)) {
+    for endpoint in guarded(state).filter(|endpoint| serves(state, endpoint)) {
         networks.entry(endpoint.network).or_default().push(endpoint);
     }
 
@@ -39,9 +39,10 @@ pub(crate) fn shared_name_of(state: &State, server: &Endpoint, name: &str) -> Op
     Some(evidence(state, name, by_name(state, &serving).get(name)?))
 }
 
-/// The container of an older daemon has a warning of its own.
+/// The container of an older daemon has a warning of its own. Without the label, members of a cluster share an alias.
 fn serves(state: &State, endpoint: &Endpoint) -> bool {
-    endpoint.is_up() && Rival::of(state, endpoint).is_some_and(|own| !own.is_unmanaged()) && !waits(state, endpoint)
+    let is_labelled = |own: Rival| !own.role.is_implied && !own.role.is_unmanaged();
+    endpoint.is_up() && Rival::of(state, endpoint).is_some_and(is_labelled) && !waits(state, endpoint)
 }
 
 /// Returns the names that lead to several of these containers of one network.

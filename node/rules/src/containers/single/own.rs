@@ -1,6 +1,7 @@
-//! A container of this host with the label.
+//! A container of this host with a role.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::time::Timestamp;
@@ -11,13 +12,13 @@ use super::names::Names;
 use super::rival::{Phase, Rival, Role};
 use super::volumes::Volumes;
 
-/// Generation of the first holder among rivals, if all hosts have answered.
-const FIRST_GENERATION: u64 = 1;
+/// Generation of the first holder among rivals.
+pub(super) const FIRST_GENERATION: u64 = 1;
 
 /// Key of [`OwnContainer::untold`] for the nodes that the cluster has removed. Each can return under another id.
 pub(super) const FORMER_NODES: u64 = 0;
 
-/// A container of this host with the label. The names of the fields are on disk.
+/// A container of this host with a role. The names of the fields are on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct OwnContainer {
     pub(super) role: Role,
@@ -27,8 +28,6 @@ pub(super) struct OwnContainer {
     pub(super) networks: BTreeSet<u64>,
     /// Ids of the nodes that were silent when the user started or chose the container, and have been silent since.
     pub(super) excused: BTreeSet<u64>,
-    /// Id of the node of the holder that the container waits for.
-    pub(super) holder: Option<u64>,
     /// Ids of the nodes that have not yet heard that the container took the role, each with the generation of that role.
     /// The duty to tell them outlasts the role and the container.
     #[serde(default)]
@@ -36,11 +35,20 @@ pub(super) struct OwnContainer {
     /// Names by the id of the network.
     #[serde(default)]
     pub(super) names: BTreeMap<u64, Names>,
+    /// Names of the networks on which the role has been checked against other holders. Empty: all present networks.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub(super) admitted: BTreeSet<String>,
     #[serde(default)]
     pub(super) history: History,
     /// `None`: the volumes are unknown, and count as those of the container's predecessor.
     #[serde(default)]
     pub(super) volumes: Option<Volumes>,
+    /// The engine's id of the container that has served without any decision. Its successors get a decision.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) exempt: Option<String>,
+    /// Paths at which the data outlasts the container. `None`: the paths are unknown, so the data may always exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) lasting_paths: Option<Vec<PathBuf>>,
     /// True if the container has lost its role to a message or a row that did not yet tell whether the rival serves. A
     /// cut can deliver either long after the rival has begun.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -54,11 +62,13 @@ impl OwnContainer {
             id: None,
             networks: BTreeSet::new(),
             excused: BTreeSet::new(),
-            holder: None,
             untold: BTreeMap::new(),
             names: BTreeMap::new(),
+            admitted: BTreeSet::new(),
             history: History::new(),
             volumes: None,
+            exempt: None,
+            lasting_paths: None,
             may_have_overlapped: false,
         }
     }
@@ -83,13 +93,29 @@ impl OwnContainer {
         self.as_rivals(name, node).any(|own| own.competes_with(rival))
     }
 
+    /// Returns whether this container and another container of this host stand for the same data.
+    pub(super) fn is_copy_of(&self, name: &str, other_name: &str, other: &Self) -> bool {
+        // Any id stands for this host.
+        let host = NodeId(0);
+        self.as_rivals(name, host).any(|own| other.as_rivals(other_name, host).any(|other| own.is_copy_of(&other)))
+    }
+
     /// Returns the container as the holder that a node has missed, on each of its networks.
     pub(super) fn as_missed_by(&self, name: &str, me: NodeId, node: NodeId) -> impl Iterator<Item = Rival> {
-        let generation = self.untold.get(&node.0).or(self.untold.get(&FORMER_NODES)).copied();
+        let generation = self.generation_missed_by(node);
 
         self.as_rivals(name, me).filter_map(move |own| {
             Some(Rival { role: Role { phase: Phase::Serving, generation: generation?, ..own.role }, ..own })
         })
+    }
+
+    /// Returns whether the user has chosen this container against a holder whose host has not heard of that yet.
+    pub(super) fn has_overruled(&self, holder: &Rival) -> bool {
+        self.generation_missed_by(holder.node).is_some_and(|generation| generation > holder.role.generation)
+    }
+
+    fn generation_missed_by(&self, node: NodeId) -> Option<u64> {
+        self.untold.get(&node.0).or(self.untold.get(&FORMER_NODES)).copied()
     }
 
     /// Lets the container wait until a user chooses it.
@@ -129,7 +155,7 @@ impl OwnContainer {
     pub(super) fn without_cluster(mut self, end: Timestamp) -> Self {
         self.history.close(end);
         self.history.successor = None;
-        Self { holder: None, untold: BTreeMap::new(), ..self.without_container() }
+        Self { untold: BTreeMap::new(), ..self.without_container() }
     }
 
     /// Moves the untold nodes that are no members any more to [`FORMER_NODES`].
@@ -140,10 +166,9 @@ impl OwnContainer {
         self.untold.extend(latest.map(|generation| (FORMER_NODES, generation)));
     }
 
-    /// Returns the container after a new start with the name of this removed container.
+    /// Returns the container at a new start. Only a stale container is certain to wait again.
     pub(super) fn restarted(mut self) -> Self {
         self.role.phase = if self.history.is_stale { Phase::Waiting } else { Phase::New };
-        self.holder = None;
         self
     }
 }

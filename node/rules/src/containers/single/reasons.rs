@@ -1,4 +1,4 @@
-//! The texts about containers that wait, and about labels that let no container wait.
+//! The texts about containers that wait or must not start, and about labels that let no container wait.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -10,12 +10,14 @@ use pontoon_model::state::State;
 use pontoon_model::time::Timestamp;
 use pontoon_proto::ShellCommand;
 
+use super::contest::Contest;
 use super::history::{History, Served, Successor};
 use super::own::OwnContainer;
 use super::rival::{Phase, Rival, has_label, waits};
 use super::roles::Roles;
+use super::round::Round;
 use crate::cluster::notice::Notice;
-use crate::containers::labels::keys::SINGLE_LABEL;
+use crate::containers::labels::keys::{REPLICAS_LABEL, SINGLE_LABEL};
 
 /// Cure for a container that lacks the answer of a host.
 const OTHER_HOSTS_CURE: &str = "start the other hosts and their pontoond";
@@ -56,8 +58,9 @@ impl WaitReason {
         let of_own = format!("{} on {node} {}", own.container, history.served);
         let times = of_rival.map_or(of_own.clone(), |of_rival| format!("{of_own}, and {of_rival}"));
 
+        let cause = if own.role.is_implied { "writable volume" } else { SINGLE_LABEL };
         Some(Self {
-            evidence: format!("{} on {node} waits ({SINGLE_LABEL}), because {why} ({times})", own.container),
+            evidence: format!("{} on {node} waits ({cause}), because {why} ({times})", own.container),
             cure,
             node: node.to_owned(),
             choice: ShellCommand::new("pontoon choose").arg(&own.container).to_string(),
@@ -73,6 +76,56 @@ impl WaitReason {
     pub(crate) fn cure_or(&self, choice: &str) -> String {
         // Both copies can have one name, and the reader can be on either host.
         format!("{}; only if the waiting copy on {} has the right data, {choice}", self.cure, self.node)
+    }
+}
+
+impl Roles {
+    /// Returns the reason why a starting container must not start. With the label, a second copy starts, and waits.
+    pub fn refusal(&self, name: &str, round: &Round<'_>) -> Option<Notice> {
+        let own = self.containers.get(name)?;
+
+        let other_copy = if let Some(incumbent) = self.incumbent_against(name, round) {
+            state_of(&incumbent, round)
+        } else if own.role.is_implied && own.role.phase == Phase::Waiting {
+            let contest = Contest::new(name, own, &self.known_holders(round.me), round);
+            contest.holder().map_or_else(|| past_of(&own.history, round.state), |holder| state_of(holder, round))
+        } else {
+            return None;
+        };
+
+        let choice = ShellCommand::new("pontoon choose").arg(name);
+        let me = node_name(round.state, round.me);
+        Some(Notice::new(
+            format!("container {name} has a writable volume, and {other_copy}, so clients would get different data"),
+            format!(
+                "start only the other copy, as with Compose profiles; if each copy may have data of its own, give each \
+                 the label {REPLICAS_LABEL}=true; only if the volume on {me} has the right data, run {choice} there, \
+                 and create the container again"
+            ),
+        ))
+    }
+}
+
+/// Returns the clause about the other copy of a container that no present holder keeps from starting.
+fn past_of(history: &History, state: &State) -> String {
+    match &history.successor {
+        Some(successor) if history.is_stale => format!("its other copy {}", describe(state, successor)),
+        None if history.is_stale => "another copy has served since this one".to_owned(),
+        _ => "another copy of it starts at the same time".to_owned(),
+    }
+}
+
+/// Returns the clause about the holder that keeps a container from starting.
+fn state_of(holder: &Rival, round: &Round<'_>) -> String {
+    let copy = format!("its other copy {} on {}", holder.container, node_name(round.state, holder.node));
+
+    match holder.endpoint(round.state) {
+        _ if holder.node != round.me && !round.answered.contains(&holder.node) => {
+            format!("{copy} has the data, although that host does not answer")
+        }
+        Some(endpoint) if endpoint.is_up() => format!("{copy} runs"),
+        Some(_) => format!("{copy} is only stopped"),
+        None => format!("{copy} keeps its place while its volume exists"),
     }
 }
 
@@ -101,7 +154,7 @@ fn without_holder(state: &State, phase: Phase, history: &History) -> (String, St
     match &history.successor {
         Some(Successor { node, container, .. }) if history.is_stale => {
             let rival = format!("{container} on {}", node_name(state, NodeId(*node)));
-            let cure = format!("start {rival} again, or connect it to the network if it runs");
+            let cure = format!("start {rival} again, or choose it if it waits too");
             (format!("it has lost its role to {rival}, and so has older data"), cure)
         }
         None if history.is_stale => (
@@ -109,8 +162,8 @@ fn without_holder(state: &State, phase: Phase, history: &History) -> (String, St
             "start the copy that has served last".to_owned(),
         ),
         _ if phase == Phase::Waiting => (
-            "the host of the other copy has not confirmed that copy's end".to_owned(),
-            "wait for that host, which keeps the role for some seconds after a removal".to_owned(),
+            "another copy has served, and its removal has not deleted its volume for certain".to_owned(),
+            "start that copy again".to_owned(),
         ),
         _ => ("a host that may have taken over has not answered".to_owned(), OTHER_HOSTS_CURE.to_owned()),
     }
@@ -187,13 +240,18 @@ pub(super) fn node_name(state: &State, node: NodeId) -> &str {
 }
 
 /// Returns a warning for each container that waits, and for each container whose label has no effect.
-#[doc(hidden)]
 pub fn notices(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<Notice> {
     let mut warnings = BTreeSet::new();
 
     for workload in state.workloads.values() {
         let Some(endpoint) = state.endpoints.get(&workload.endpoint) else { continue };
-        if !endpoint.is_up() || dead.contains(&endpoint.node) || !has_label(&endpoint.aliases, &workload.labels) {
+        if !endpoint.is_up() || dead.contains(&endpoint.node) {
+            continue;
+        }
+        if let Some(reason) = WaitReason::of(state, endpoint, dead) {
+            warnings.insert(Notice::new(format!("container {}", reason.evidence), reason.cures()));
+        }
+        if !has_label(&endpoint.aliases, &workload.labels) {
             continue;
         }
 
@@ -206,10 +264,8 @@ pub fn notices(state: &State, dead: &BTreeSet<NodeId>) -> BTreeSet<Notice> {
         };
         if endpoint.owner() != Owner::Engine {
             warnings.insert(without_effect("a container of pontoon attach cannot wait", "remove the label"));
-        } else if Rival::of(state, endpoint).is_some_and(|own| own.is_unmanaged()) {
+        } else if Rival::of(state, endpoint).is_some_and(|own| own.role.is_unmanaged()) {
             warnings.insert(without_effect("a pontoond is too old", "see pontoon upgrade check"));
-        } else if let Some(reason) = WaitReason::of(state, endpoint, dead) {
-            warnings.insert(Notice::new(format!("container {}", reason.evidence), reason.cures()));
         }
     }
     warnings

@@ -6,14 +6,14 @@ use pontoon_model::report::Row;
 
 use super::history::{History, Served};
 use super::own::OwnContainer;
-use super::rival::{Phase, Rival, Role};
-use super::roles::{Roles, has_row, labelled_rows, placed};
+use super::rival::{Phase, Role};
+use super::roles::{Roles, guarded_rows, has_row, placed};
 use super::volumes::Volumes;
 use crate::containers::table::{Context, Table};
 
 impl Roles {
     /// Takes the roles that are missing from the rows of a table that was just read or rebuilt. A waiting container
-    /// would otherwise count as new, and take the role from a host that is cut off.
+    /// would otherwise count as new, and forget that it is stale.
     pub fn recover(&mut self, table: &Table) {
         for (row, role) in decided_rows(table) {
             if self.containers.values().all(|own| own.id != row.endpoint.container_id) {
@@ -48,13 +48,11 @@ impl Roles {
             }
 
             // A renamed project has taken the role with its generation along. Its former name must not win the tie.
-            let me = row.endpoint.node;
-            let entries: Vec<Rival> = recovered.as_rivals(name, me).collect();
             let is_former_name = |other: &String, own: &OwnContainer| {
                 own.role.phase.holds()
                     && own.role.generation == recovered.role.generation
                     && !has_row(logged, other, own)
-                    && entries.iter().any(|entry| own.competes_with(other, me, entry))
+                    && own.is_copy_of(other, name, &recovered)
             };
 
             let is_outdated =
@@ -85,6 +83,7 @@ impl Roles {
         }
 
         let mut own = placed(OwnContainer { history, ..OwnContainer::new(role) }, table, row);
+        own.exempt = own.id.clone().filter(|_| own.role.is_unmanaged());
         own.guess_history();
         own
     }
@@ -104,7 +103,7 @@ fn has_missed_a_generation(table: &Table, Context { replica, me, .. }: Context<'
         return false;
     }
 
-    labelled_rows(table).any(|(row, role)| {
+    guarded_rows(table).any(|(row, role)| {
         is_uncounted(row.endpoint.network)
             && logged_role(&row.endpoint).is_some_and(|logged| logged.generation > role.generation)
     })
@@ -112,7 +111,7 @@ fn has_missed_a_generation(table: &Table, Context { replica, me, .. }: Context<'
 
 /// Returns the rows of the containers that their host has decided on.
 fn decided_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
-    labelled_rows(table).filter(|(_, role)| role.phase != Phase::New)
+    guarded_rows(table).filter(|(_, role)| role.phase != Phase::New)
 }
 
 /// Returns the key that orders the records of one container in time. Only a new generation ends the staleness of data.

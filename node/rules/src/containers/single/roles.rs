@@ -1,4 +1,4 @@
-//! The roles of a host's containers with the label.
+//! The roles of a host's containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -12,22 +12,19 @@ use pontoon_model::time::Timestamp;
 use pontoon_proto::v1;
 use serde::{Deserialize, Serialize};
 
-use super::contest::Contest;
-use super::history::{HISTORY_LABEL, History, Served, Successor};
+use super::contest::{Contest, KnownHolders};
+use super::history::{HISTORY_LABEL, History, Successor};
 use super::names::Names;
 use super::own::{FORMER_NODES, OwnContainer};
 use super::rival::{Phase, ROLE_LABEL, Rival, Role};
-use super::round::{Round, nodes_to_ask};
-use super::volumes::StaleVolumes;
+use super::round::{ListedRival, Round, nodes_to_ask};
+use super::volumes::{StaleVolumes, Volumes};
 use crate::cluster::hosts::Outage;
-use crate::containers::details::Details;
 use crate::containers::table::Table;
 
 /// Interval in which a host writes the time to disk while a container serves. After a power cut, the time at which the
 /// container last served is early by at most this much.
 const TIME_INTERVAL: Duration = Duration::from_secs(10);
-/// Maximum number of removed containers in the record that neither are stale nor have an uninformed host.
-const MAX_PLAIN_REMOVED: usize = 64;
 
 /// The roles of a host's containers. A role outlasts the row of its container. The names of the fields are on disk.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,19 +33,22 @@ pub struct Roles {
     boot_id: String,
     /// Containers by name. A recreated container has the name of its predecessor.
     pub(super) containers: BTreeMap<String, OwnContainer>,
-    /// Removed containers that have served, by name. Their volumes may still exist.
+    /// Removed containers without a role, by name. Their volumes may still exist.
     #[serde(default)]
     pub(super) removed: BTreeMap<String, OwnContainer>,
     /// Volumes that stale containers have given up, by the name of the container.
     #[serde(default)]
     pub(super) stale_volumes: BTreeMap<String, StaleVolumes>,
+    /// Holders on other hosts, as of the latest contact.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(super) remote_holders: Vec<ListedRival>,
     /// Latest time at which the histories were true, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub(super) checked: u64,
 }
 
 impl Roles {
-    /// Returns whether this host has no container with the label.
+    /// Returns whether this host has no container with a role.
     pub fn is_empty(&self) -> bool {
         self.containers.is_empty()
     }
@@ -71,7 +71,7 @@ impl Roles {
 
     /// Follows the running containers of the table: their starts, their networks, their names and their volumes.
     pub fn follow(&mut self, table: &Table) {
-        for (row, Role { group, .. }) in labelled_rows(table).filter(|(row, _)| row.endpoint.is_up()) {
+        for (row, in_row) in guarded_rows(table).filter(|(row, _)| row.endpoint.is_up()) {
             let name = &row.endpoint.name;
             let id = &row.endpoint.container_id;
 
@@ -79,23 +79,44 @@ impl Roles {
             let known = renamed.or_else(|| self.containers.remove(name));
             let known = known.or_else(|| self.removed.remove(name).map(OwnContainer::restarted));
 
-            let mut own = placed(known.unwrap_or_else(|| self.with_new_name(table, row, &group)), table, row);
-            own.role.group = group;
-            let own = self.with_volumes(row, own, |other| runs(table, other));
+            let earlier = known.unwrap_or_else(|| self.with_new_name(table, row, &in_row));
+            let mut own = placed(earlier, table, row);
+            own.role = in_row.clone().with_progress_of(&own.role);
+
+            let mut own = self.with_volumes(row, own, |other| runs(table, other));
+            // Copies that have run side by side since an upgrade may go on only until their recreation.
+            if own.role.is_unmanaged() && own.exempt != *id {
+                own.role.phase = Phase::New;
+            }
             self.containers.insert(name.clone(), own);
+        }
+    }
+
+    /// Follows the start of a container. A waiting container that has never served gets a new decision.
+    pub fn follow_start(&mut self, table: &Table, name: &str) {
+        self.follow(table);
+
+        if let Some(own) = self.containers.get_mut(name).filter(|own| own.role.phase == Phase::Waiting) {
+            *own = own.clone().restarted();
         }
     }
 
     /// Returns the role of a container whose name is new on this host. The container may have the volumes of a rival on
     /// this host, as after the renaming of a project.
-    fn with_new_name(&mut self, table: &Table, row: &Row, group: &str) -> OwnContainer {
-        let new = placed(OwnContainer::new(Role::undecided(group.to_owned())), table, row);
-        let me = row.endpoint.node;
-        let entries: Vec<Rival> = new.as_rivals(&row.endpoint.name, me).collect();
-        let is_rival = |name: &str, own: &OwnContainer| entries.iter().any(|entry| own.competes_with(name, me, entry));
+    fn with_new_name(&mut self, table: &Table, row: &Row, in_row: &Role) -> OwnContainer {
+        let new = placed(OwnContainer::new(Role::undecided(in_row.group.clone(), in_row.is_implied)), table, row);
+        if in_row.is_unmanaged() {
+            return OwnContainer { role: in_row.clone(), exempt: new.id.clone(), ..new };
+        }
 
+        let is_copy = |name: &str, own: &OwnContainer| new.is_copy_of(&row.endpoint.name, name, own);
+        // A second project from the same file has volumes of its own, and must not get the clients of the first one.
+        let has_other_data = |own: &OwnContainer| {
+            let is_disjoint = |volumes: Volumes| own.volumes.is_some() && volumes.births.is_disjoint(&own.births());
+            own.role.group != in_row.group && Volumes::of(row).is_some_and(is_disjoint)
+        };
         let is_replaced = |name: &String, own: &mut OwnContainer| {
-            own.role.phase.holds() && is_rival(name, own) && !has_row(table, name, own)
+            own.role.phase.holds() && is_copy(name, own) && !has_row(table, name, own) && !has_other_data(own)
         };
         if let Some((_, holder)) = self.containers.extract_if(.., is_replaced).next() {
             return holder;
@@ -107,9 +128,10 @@ impl Roles {
         }
 
         // Podman and CNI tell no volumes, so a container may also have those of a renamed project or service.
+        let lacks_volumes = row.endpoint.runtime.is_some() && !in_row.is_implied;
         let may_be_renamed =
-            |own: &OwnContainer| row.endpoint.runtime.is_some() && !runs(table, own) && is_akin(&own.role.group, group);
-        let may_have_volumes_of = |name: &str, own: &OwnContainer| is_rival(name, own) || may_be_renamed(own);
+            |own: &OwnContainer| lacks_volumes && !runs(table, own) && is_akin(&own.role.group, &in_row.group);
+        let may_have_volumes_of = |name: &str, own: &OwnContainer| is_copy(name, own) || may_be_renamed(own);
         let Some((_, stale)) = self.all().find(|(name, own)| own.history.is_stale && may_have_volumes_of(name, own))
         else {
             return new;
@@ -125,12 +147,12 @@ impl Roles {
             .collect();
 
         let has_past = !removed.is_empty() || !self.stale_volumes.is_empty();
-        has_past.then(|| Self { removed, containers: BTreeMap::new(), ..self.clone() })
+        has_past.then(|| Self { removed, containers: BTreeMap::new(), remote_holders: Vec::new(), ..self.clone() })
     }
 
     /// Writes the roles into the rows of the table.
     pub fn mark(&self, table: &mut Table) {
-        let outdated: Vec<Row> = labelled_rows(table).filter_map(|(row, role)| self.marked(row, role)).collect();
+        let outdated: Vec<Row> = guarded_rows(table).filter_map(|(row, role)| self.marked(row, role)).collect();
 
         for row in outdated {
             let network = row.endpoint.network;
@@ -145,8 +167,12 @@ impl Roles {
     fn marked(&self, row: &Row, in_row: Role) -> Option<Row> {
         let by_id = self.containers.values().find(|own| own.id == row.endpoint.container_id);
         let (role, history) = match by_id.or_else(|| self.containers.get(&row.endpoint.name)) {
-            Some(own) => (Role { group: in_row.group, ..own.role }, own.history.label()),
-            None => (Role::undecided(in_row.group), History::new().label()),
+            Some(own) if !own.is_admitted_to(&Names::of(row.workload.as_ref()?).network) => {
+                (Role::undecided(in_row.group, in_row.is_implied), own.history.label())
+            }
+            Some(own) => (in_row.with_progress_of(&own.role), own.history.label()),
+            None if in_row.is_unmanaged() => return None,
+            None => (Role::undecided(in_row.group, in_row.is_implied), History::new().label()),
         };
 
         let mut marked = row.clone();
@@ -154,52 +180,6 @@ impl Roles {
         labels.insert(ROLE_LABEL.to_owned(), role.to_string());
         labels.insert(HISTORY_LABEL.to_owned(), history);
         (marked != *row).then_some(marked)
-    }
-
-    /// Returns the names of the containers that the user has removed. A successor that has yet to start keeps the name.
-    pub fn missing(&self, details: &Details) -> BTreeSet<String> {
-        let exists = |name: &String, own: &OwnContainer| {
-            let containers = details.containers();
-            own.id.as_ref().is_some_and(|id| containers.contains_key(id))
-                || containers.values().any(|other| !other.is_running && other.name == *name)
-        };
-
-        self.containers.iter().filter(|(name, own)| !exists(name, own)).map(|(name, _)| name.clone()).collect()
-    }
-
-    /// Ends the role of a removed container. A rival on this host comes first, because it may have the same volumes.
-    pub fn end(&mut self, name: &str) {
-        let Some(mut ended) = self.containers.remove(name) else { return };
-        ended.history.close(Timestamp(self.checked));
-
-        // Any id stands for this host.
-        let host = NodeId(0);
-        let entries: Vec<Rival> = ended.as_rivals(name, host).collect();
-        let may_succeed = |(other, own): &(&String, &mut OwnContainer)| {
-            !own.history.is_stale && entries.iter().any(|entry| own.competes_with(other, host, entry))
-        };
-        if ended.role.phase.holds()
-            && let Some((_, successor)) = self.containers.iter_mut().find(may_succeed)
-        {
-            successor.role = Role { group: successor.role.group.clone(), ..ended.role };
-            successor.excused = ended.excused.clone();
-        }
-
-        if ended.history.may_have_served() || !ended.untold.is_empty() {
-            self.removed.insert(name.to_owned(), ended.without_container());
-            self.forget_oldest_removed();
-        }
-    }
-
-    /// Limits the record of a host that runs each project only once. No limit ends a guard.
-    fn forget_oldest_removed(&mut self) {
-        let plain = || self.removed.iter().filter(|(_, own)| !own.history.is_stale && own.untold.is_empty());
-        let end = |own: &OwnContainer| if let Served::Until(end) = own.history.served { end } else { 0 };
-
-        let oldest = plain().min_by_key(|(_, own)| end(own)).map(|(name, _)| name.clone());
-        if let Some(oldest) = oldest.filter(|_| plain().count() > MAX_PLAIN_REMOVED) {
-            self.removed.remove(&oldest);
-        }
     }
 
     /// Returns the present and the removed containers.
@@ -214,37 +194,44 @@ impl Roles {
 
     /// Returns the rivals in the view, and the holders without a row.
     pub(super) fn known_rivals(&self, view: &State, me: NodeId) -> impl Iterator<Item = Rival> {
-        Rival::all(view).chain(self.holders(view, me))
+        Rival::all(view).chain(self.holders(me))
     }
 
-    /// Returns the holders on this host. A role ends with its network.
-    fn holders(&self, view: &State, me: NodeId) -> impl Iterator<Item = Rival> {
+    /// Returns the holders on this host. A role outlasts its network, because the next network has the same name.
+    fn holders(&self, me: NodeId) -> impl Iterator<Item = Rival> {
         let holders = self.containers.iter().filter(|(_, own)| own.role.phase.holds());
-        let rivals = holders.flat_map(move |(name, own)| own.as_rivals(name, me));
-        rivals.filter(|rival| view.networks.contains_key(&rival.network))
+        holders.flat_map(move |(name, own)| own.as_rivals(name, me))
+    }
+
+    pub(super) fn known_holders(&self, me: NodeId) -> KnownHolders {
+        KnownHolders { local: self.holders(me).collect(), remote: self.remote_holders().collect() }
+    }
+
+    /// Returns whether some host has had a container with a role in a [group](crate::containers::volumes::group).
+    pub fn knows_group(&self, view: &State, me: NodeId, group: &str) -> bool {
+        let mut rivals = self.known_rivals(view, me).chain(self.remote_holders());
+        rivals.any(|rival| rival.role.group == group) || self.all().any(|(_, own)| own.role.group == group)
     }
 
     /// Returns the nodes that can run or know a rival of this host's containers.
     pub fn nodes_to_ask(&self, state: &State, me: NodeId) -> BTreeSet<NodeId> {
         let mut nodes = nodes_to_ask(state, me, &self.containers.values().flat_map(OwnContainer::networks).collect());
-        nodes.extend(self.uninformed().into_keys().filter(|node| state.nodes.contains_key(node)));
+
+        let is_rival = |holder: &Rival| self.containers.iter().any(|(name, own)| own.competes_with(name, me, holder));
+        let remembered = self.remote_holders().filter(is_rival).map(|holder| holder.node);
+        nodes.extend(remembered.chain(self.uninformed().into_keys()).filter(|node| state.nodes.contains_key(node)));
         nodes
     }
 
     /// Returns whether an answer of another node can change a role. A serving container learns of a later holder from
     /// the rows, or from the holder's host.
     pub fn needs_answers(&self) -> bool {
-        self.containers.values().any(|own| own.role.phase != Phase::Serving) || !self.uninformed().is_empty()
-    }
-
-    /// Returns whether a container awaits its first decision.
-    pub fn has_new(&self) -> bool {
-        self.containers.values().any(|own| own.role.phase == Phase::New)
+        self.is_undecided() || !self.uninformed().is_empty()
     }
 
     /// Returns whether a container is on its way to serving.
     pub fn is_undecided(&self) -> bool {
-        self.containers.values().any(|own| !matches!(own.role.phase, Phase::Serving | Phase::Waiting))
+        self.containers.values().any(|own| matches!(own.role.phase, Phase::New | Phase::Confirming))
     }
 
     /// Returns the nodes that may have missed a new holder on this host, each with the holder's networks.
@@ -261,10 +248,19 @@ impl Roles {
     /// Decides on each container whose role has not changed since `asked`, the roles at the begin of the round. A role
     /// is visible before its round begins, so of two containers that start at once, at least one sees the other.
     pub fn decide(&mut self, asked: &Self, round: &Round<'_>) {
-        for (name, own) in &asked.containers {
-            if self.containers.get(name) == Some(own) {
-                let decided = self.contest(name, own, round).decide();
-                self.containers.insert(name.clone(), decided);
+        self.remember_rows(round.state, round.me);
+        self.admit_joining(&self.known_holders(round.me), round);
+        let mut known = self.known_holders(round.me);
+
+        for (name, earlier) in &asked.containers {
+            let is_unchanged = |own: &&OwnContainer| own.id == earlier.id && own.role == earlier.role;
+            let Some(own) = self.containers.get(name).filter(is_unchanged) else { continue };
+
+            let decided = Contest::new(name, own, &known, round).decide();
+            let has_new_role = decided.role != own.role;
+            self.containers.insert(name.clone(), decided);
+            if has_new_role {
+                known = self.known_holders(round.me);
             }
         }
 
@@ -307,7 +303,7 @@ impl Roles {
         if own.as_rivals(name, round.me).any(|own| own.serves(round.state)) {
             history.served = own.history.served.begun(now);
         } else if own.role.phase == Phase::Waiting
-            && let Some(holder) = self.contest(name, own, round).holder()
+            && let Some(holder) = Contest::new(name, own, &self.known_holders(round.me), round).holder()
             && holder.serves(round.state)
             // The row that has just displaced the container comes before the end of its host's outage.
             && (own.history.served.is_now() || round.outages.get(&holder.node) != Some(&Outage::HostDown))
@@ -318,31 +314,33 @@ impl Roles {
         history
     }
 
-    /// Returns the names of the containers that a user can mean: by the name, or else by the Compose service.
-    pub fn called(&self, wanted: &str) -> Vec<String> {
-        if self.containers.contains_key(wanted) {
+    /// Returns the names of the containers that a user can mean: by the name, or else by the Compose service. Prefers the
+    /// containers with a row, and then those with a role.
+    pub fn called(&self, wanted: &str, table: &Table) -> Vec<String> {
+        if self.all().any(|(name, _)| name == wanted) {
             return vec![wanted.to_owned()];
         }
 
         let is_of_service = |group: &str| group == wanted || group.split_once('/').is_some_and(|(_, of)| of == wanted);
-        self.containers.iter().filter(|(_, own)| is_of_service(&own.role.group)).map(|(name, _)| name.clone()).collect()
-    }
+        let presence =
+            |(name, own): &(&String, &OwnContainer)| (has_row(table, name, own), self.containers.contains_key(*name));
 
-    /// As [`Self::called`], but prefers the containers with a row. A removed container keeps its role for a while.
-    pub fn called_in(&self, wanted: &str, table: &Table) -> Vec<String> {
-        let mut present = self.clone();
-        present.containers.retain(|name, own| has_row(table, name, own));
-
-        let found = present.called(wanted);
-        if found.is_empty() { self.called(wanted) } else { found }
+        let of_service: Vec<_> = self.all().filter(|(_, own)| is_of_service(&own.role.group)).collect();
+        let best = of_service.iter().map(presence).max();
+        of_service.iter().filter(|own| Some(presence(own)) == best).map(|(name, _)| (*name).clone()).collect()
     }
 
     /// Gives a container the role of its rivals. The container serves once the answering rivals have stopped serving.
     pub fn choose(&mut self, name: &str, round: &Round<'_>) {
-        let Some(own) = self.containers.get(name) else { return };
+        let present = self.containers.get(name).cloned();
+        let Some(mut own) = present.or_else(|| self.removed.remove(name).map(OwnContainer::restarted)) else { return };
+        for row in round.ever_seen.iter().filter(|row| row.node == round.me && row.container == name) {
+            own.admit(row);
+        }
 
-        let chosen = self.contest(name, own, round).choose();
+        let chosen = Contest::new(name, &own, &self.known_holders(round.me), round).choose();
         self.containers.insert(name.to_owned(), chosen);
+        self.forget_rivals_of(name, round.me);
     }
 
     /// Returns the nodes that may have missed that a container holds its role.
@@ -354,25 +352,21 @@ impl Roles {
     pub fn serves(&self, name: &str) -> bool {
         self.containers.get(name).is_some_and(|own| own.role.phase == Phase::Serving)
     }
-
-    fn contest<'a>(&self, name: &'a str, own: &'a OwnContainer, round: &'a Round<'a>) -> Contest<'a> {
-        Contest::new(name, own, self.holders(round.state, round.me).collect(), round)
-    }
 }
 
-/// Returns the rows of the containers with the label, each with its role.
-pub(super) fn labelled_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
+/// Returns the rows of the containers with a role, each with its role.
+pub(super) fn guarded_rows(table: &Table) -> impl Iterator<Item = (&Row, Role)> {
     let rows = table.holdings.values().flat_map(|holding| holding.rows());
     let of_engine = rows.filter(|row| row.endpoint.owner() == Owner::Engine);
     of_engine.filter_map(|row| Some((row, Role::of(row.workload.as_ref()?)?)))
 }
 
 pub(super) fn has_row(table: &Table, name: &str, own: &OwnContainer) -> bool {
-    labelled_rows(table).any(|(row, _)| row.endpoint.name == name || row.endpoint.container_id == own.id)
+    guarded_rows(table).any(|(row, _)| row.endpoint.name == name || row.endpoint.container_id == own.id)
 }
 
 fn runs(table: &Table, own: &OwnContainer) -> bool {
-    labelled_rows(table).any(|(row, _)| row.endpoint.is_up() && row.endpoint.container_id == own.id)
+    guarded_rows(table).any(|(row, _)| row.endpoint.is_up() && row.endpoint.container_id == own.id)
 }
 
 /// Returns whether two groups have the same Compose project, or the same service.
@@ -382,11 +376,26 @@ fn is_akin(group: &str, other: &str) -> bool {
 }
 
 /// Returns a container with the id, the networks and the names of a row's container.
-pub(super) fn placed(own: OwnContainer, table: &Table, row: &Row) -> OwnContainer {
-    let id = row.endpoint.container_id.clone();
-    let rows = labelled_rows(table).filter(|(other, _)| other.endpoint.container_id == id);
-    let names: BTreeMap<u64, Names> =
-        rows.filter_map(|(row, _)| Some((row.endpoint.network.0, Names::of(row.workload.as_ref()?)))).collect();
+pub(super) fn placed(mut own: OwnContainer, table: &Table, row: &Row) -> OwnContainer {
+    own.id.clone_from(&row.endpoint.container_id);
 
-    OwnContainer { id, networks: names.keys().copied().collect(), names, ..own }
+    let rows = table.holdings.values().flat_map(|holding| holding.rows());
+    let names_of = |row: &Row| {
+        let workload = row.workload.as_ref().filter(|workload| workload.labels.contains_key(ROLE_LABEL))?;
+        Some((row.endpoint.network.0, Names::of(workload)))
+    };
+
+    let mut names: BTreeMap<u64, Names> =
+        rows.filter(|row| row.endpoint.container_id == own.id).filter_map(names_of).collect();
+    names.retain(|_, names| own.is_admitted_to(&names.network));
+    // A holder that has moved to another network keeps its role on the former one until it is admitted.
+    if names.is_empty() {
+        return own;
+    }
+
+    if !own.role.phase.holds() {
+        own.admitted.clear();
+    }
+    own.admitted.extend(names.values().map(|names| names.network.clone()));
+    OwnContainer { networks: names.keys().copied().collect(), names, ..own }
 }

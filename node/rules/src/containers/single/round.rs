@@ -1,4 +1,4 @@
-//! The answers of the other hosts about their containers with the label.
+//! The answers of the other hosts about the roles of their containers.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::history::Served;
 use super::names::Names;
-use super::rival::{Rival, Role, labelled};
+use super::rival::{Rival, Role, guarded};
 use crate::cluster::hosts::Outages;
 
 /// Number of the oldest nodes that each round asks. In a small cluster, these are all nodes. In a large cluster, they
@@ -25,7 +25,7 @@ pub struct RivalList {
     pub(super) missed: Vec<(ListedRival, Served)>,
 }
 
-/// A [`Rival`] on the wire.
+/// A [`Rival`] on the wire, and on disk.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct ListedRival {
     node: u64,
@@ -85,11 +85,11 @@ impl<'a> Round<'a> {
 
         // A node knows its own containers best. An older daemon answers without its containers.
         let counts = |(source, rival): &&(NodeId, Rival)| {
-            let has_own_word = rival.node == me || answered.contains(&rival.node) && !rival.is_unmanaged();
+            let has_own_word = rival.node == me || answered.contains(&rival.node) && !rival.role.is_unmanaged();
             *source == rival.node || !has_own_word
         };
         let rivals = sourced.iter().filter(counts).map(|(_, rival)| rival.clone()).collect();
-        let rows = labelled(state).filter_map(|endpoint| Rival::of(state, endpoint));
+        let rows = guarded(state).filter_map(|endpoint| Rival::of(state, endpoint));
         let missed = answers.values().flat_map(|list| &list.missed).map(|(listed, _)| listed.rival());
         let ever_seen = sourced.into_iter().map(|(_, rival)| rival).chain(rows).chain(missed).collect();
 
@@ -102,15 +102,6 @@ impl<'a> Round<'a> {
         let asked = nodes_to_ask(self.state, self.me, networks);
 
         asked.difference(&self.answered).copied().filter(runs_containers).collect()
-    }
-
-    /// Returns whether this node and the answering nodes are more than half of the asked nodes. The votes do not count:
-    /// one of two hosts can have the only vote.
-    pub(super) fn has_most_nodes(&self, networks: &BTreeSet<NetworkId>) -> bool {
-        let asked = nodes_to_ask(self.state, self.me, networks);
-        let present = asked.intersection(&self.answered).count() + 1;
-
-        present * 2 > asked.len() + 1
     }
 }
 

@@ -1,11 +1,10 @@
 //! The past of a container follows its volumes, through new names, new networks and rollbacks.
 
-use pontoon_model::id::NodeId;
 use pontoon_model::report::Row;
 
 use super::history::History;
 use super::own::OwnContainer;
-use super::rival::{Phase, Role};
+use super::rival::Phase;
 use super::roles::Roles;
 use super::volumes::{Births, Volumes, are_empty};
 
@@ -25,14 +24,15 @@ impl Roles {
 
         let returned = self.take_stale_volumes(&(&volumes.births - &own.births()));
         self.keep_stale_volumes(name, &own, &volumes);
-        let predecessor = self.predecessor(&own, &volumes, &runs);
+        let predecessor = self.predecessor(name, &own, &volumes, &runs);
         let earlier = own.volumes.replace(volumes.clone());
 
         if let Some(history) = returned {
             own.inherit_staleness(history);
         } else if let Some((former_name, former)) = predecessor {
             let is_stopped_holder = former.role.phase.holds() && self.containers.contains_key(&former_name);
-            if is_stopped_holder && !runs(&former) && own.may_replace(name, &former_name, &former) {
+            let may_replace = !own.history.is_stale && own.is_copy_of(name, &former_name, &former);
+            if is_stopped_holder && !runs(&former) && may_replace {
                 self.containers.remove(&former_name);
                 return own.in_place_of(former);
             }
@@ -82,6 +82,7 @@ impl Roles {
     /// the container itself. Two running containers can share a folder, so a running one needs the same volumes.
     fn predecessor(
         &self,
+        name: &str,
         own: &OwnContainer,
         volumes: &Volumes,
         runs: impl Fn(&OwnContainer) -> bool,
@@ -90,28 +91,25 @@ impl Roles {
         let closeness = |other: &OwnContainer| (shared(other), other.role.generation, !other.history.is_stale);
         let is_related = |other: &OwnContainer| shared(other) > 0 && (!runs(other) || other.births() == volumes.births);
 
-        let (name, closest) =
-            self.all().filter(|(_, other)| is_related(other)).max_by_key(|(_, other)| closeness(other))?;
+        // The services of a project often share a folder. Without the label, each keeps the past that it has.
+        let has_own_past = own.role.is_implied && shared(own) > 0;
+        let may_precede = |(other_name, other): &(&String, &OwnContainer)| {
+            is_related(other) && (!has_own_past || own.is_copy_of(name, other_name, other))
+        };
+
+        let (name, closest) = self.all().filter(may_precede).max_by_key(|(_, other)| closeness(other))?;
         (closeness(closest) > closeness(own)).then(|| (name.clone(), closest.clone()))
     }
 }
 
 impl OwnContainer {
-    fn births(&self) -> Births {
+    pub(super) fn births(&self) -> Births {
         self.volumes.as_ref().map(|volumes| volumes.births.clone()).unwrap_or_default()
-    }
-
-    /// Returns whether the container may take the role of another container of this host with its volumes.
-    fn may_replace(&self, name: &str, former_name: &str, former: &Self) -> bool {
-        // Any id stands for this host.
-        let host = NodeId(0);
-        !self.history.is_stale
-            && former.as_rivals(former_name, host).any(|rival| self.competes_with(name, host, &rival))
     }
 
     fn in_place_of(self, holder: Self) -> Self {
         let Self { role, id, networks, names, volumes, .. } = self;
-        Self { role: Role { group: role.group, ..holder.role }, id, networks, names, volumes, ..holder }
+        Self { role: role.with_progress_of(&holder.role), id, networks, names, volumes, ..holder }
     }
 
     fn inherit_staleness(&mut self, history: History) {

@@ -1,12 +1,13 @@
 //! Hosts with a table and roles each. A host's view has the rows of another host as of their latest contact.
 
+mod implied;
 mod past;
 mod records;
 mod reversals;
 mod succession;
 mod texts;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use pontoon_model::id::{EndpointId, NetworkId, NodeId};
@@ -18,7 +19,7 @@ use pontoon_model::workload::Workload;
 use proptest::prelude::*;
 
 use super::rival::ROLE_LABEL;
-use super::{Rival, RivalList, Roles, Round, add_role, losers, waiting_for, waits, warnings};
+use super::{FirstSeen, Rival, RivalList, Roles, Round, add_role, losers, notices, waiting_for, waits};
 use crate::cluster::hosts::{Outage, Outages};
 use crate::containers::details::{ContainerDetails, Details};
 use crate::containers::facts::RunningContainer;
@@ -118,6 +119,7 @@ impl Hosts {
             &RunningContainer { name: name.to_owned(), labels: all, ..Default::default() },
             "net1",
             None,
+            FirstSeen::AtStart,
         );
 
         self.own_rows(id).retain(|row| row.endpoint.name != name);
@@ -125,11 +127,24 @@ impl Hosts {
         self.change(id, |_, _| ());
     }
 
+    /// Starts a container on a host, and chooses it.
+    fn take_over(&mut self, id: u64) {
+        self.start(id);
+        self.choose_named(id, "db");
+    }
+
     fn start(&mut self, id: u64) {
         self.create(id, "db");
+        self.restart(id, "db");
+    }
+
+    /// Lets the driver decide on a present container, as at its start.
+    fn restart(&mut self, id: u64, name: &str) {
+        self.change(id, |roles, table| roles.follow_start(table, name));
         self.settle();
     }
 
+    /// Removes a container together with its volumes.
     fn remove(&mut self, id: u64, name: &str) {
         self.own_rows(id).retain(|row| row.endpoint.name != name);
         self.change(id, |roles, _| roles.end(name));
@@ -220,7 +235,7 @@ impl Hosts {
 
     fn warnings(&self, id: u64) -> String {
         let dead = self.outages(id).into_keys().collect();
-        Vec::from_iter(warnings(&self.view(id), &dead)).join("\n")
+        Vec::from_iter(notices(&self.view(id), &dead).iter().map(ToString::to_string)).join("\n")
     }
 
     /// Returns two hosts, of which `new` has taken over from the dead host `old`.
@@ -228,7 +243,7 @@ impl Hosts {
         let mut hosts = Self::new(2);
         hosts.start(old);
         hosts.host(old).outage = Some(Outage::HostDown);
-        hosts.start(new);
+        hosts.take_over(new);
 
         assert_eq!(hosts.serving(), [new]);
         hosts
@@ -236,24 +251,61 @@ impl Hosts {
 }
 
 #[test]
-fn a_second_copy_waits_until_the_first_is_removed() {
-    let mut hosts = Hosts::new(2);
-    hosts.start(2);
-    hosts.start(1);
+fn a_second_copy_waits_until_it_is_started_after_the_end_of_the_first() {
+    let mut hosts = Hosts::with_standby(2);
     assert_eq!(hosts.serving(), [2]);
 
     hosts.own_rows(2)[0].endpoint.state = EndpointState::Stopped;
-    hosts.settle();
+    hosts.restart(1, "db");
     assert_eq!(hosts.serving(), [0; 0]);
     assert!(hosts.warnings(1).contains("is only stopped"), "{}", hosts.warnings(1));
 
     hosts.own_rows(2).clear();
-    hosts.settle();
-    assert_eq!(hosts.serving(), [0; 0], "the successor of a recreation has no row yet");
+    hosts.restart(1, "db");
+    assert_eq!(hosts.serving(), [0; 0], "the removed container has left its volume");
 
     hosts.remove(2, "db");
     hosts.settle();
+    assert_eq!(hosts.serving(), [0; 0]);
+    hosts.restart(1, "db");
     assert_eq!(hosts.serving(), [1]);
+}
+
+#[test]
+fn no_start_takes_the_role_from_a_host_that_is_away() {
+    for outage in [Outage::HostDown, Outage::DaemonDown] {
+        for has_row in [true, false] {
+            let mut hosts = Hosts::new(2);
+            hosts.start(2);
+            hosts.own_rows(2).retain(|_| has_row);
+            hosts.settle();
+
+            hosts.host(2).outage = Some(outage);
+            hosts.boot(1);
+            hosts.start(1);
+            assert_eq!(hosts.serving(), [0; 0], "{outage:?} {has_row}");
+
+            hosts.boot(2);
+            hosts.start(2);
+            assert_eq!(hosts.serving(), [2], "{outage:?} {has_row}");
+        }
+    }
+}
+
+#[test]
+fn two_first_starts_on_both_sides_of_a_cut_both_wait_for_a_choice() {
+    let mut hosts = Hosts::new(2);
+    hosts.host(1).side = 1;
+    hosts.start(2);
+    hosts.start(1);
+    assert_eq!(hosts.serving(), [1, 2]);
+
+    hosts.host(1).side = 0;
+    hosts.settle();
+    assert_eq!(hosts.serving(), [0; 0]);
+
+    hosts.choose_named(2, "db");
+    assert_eq!(hosts.serving(), [2]);
 }
 
 #[test]
@@ -278,7 +330,7 @@ fn the_old_host_never_serves_after_a_takeover() {
 }
 
 #[test]
-fn a_host_that_boots_alone_waits_for_a_choice_that_lasts() {
+fn a_host_that_boots_alone_waits_for_a_choice_and_two_blind_choices_need_a_third() {
     let mut hosts = Hosts::after_takeover(2, 1);
     hosts.host(1).outage = Some(Outage::HostDown);
     hosts.boot(2);
@@ -293,6 +345,9 @@ fn a_host_that_boots_alone_waits_for_a_choice_that_lasts() {
 
     hosts.boot(1);
     hosts.settle();
+    assert_eq!(hosts.serving(), [0; 0]);
+
+    hosts.choose_named(2, "db");
     assert_eq!(hosts.serving(), [2]);
 }
 
@@ -316,7 +371,7 @@ fn after_a_cut_the_rows_alone_end_the_old_holder() {
     let mut hosts = Hosts::new(2);
     hosts.start(1);
     hosts.host(1).side = 1;
-    hosts.start(2);
+    hosts.take_over(2);
     assert_eq!(hosts.serving(), [1, 2]);
 
     let view = hosts.view(2);
@@ -349,55 +404,22 @@ fn a_lost_file_of_roles_lets_no_old_copy_take_over_during_a_cut() {
 }
 
 #[test]
-fn a_dead_daemon_allows_no_takeover() {
-    let mut hosts = Hosts::new(2);
+fn a_booting_holder_waits_for_each_host_because_no_other_may_know_of_a_choice() {
+    let mut hosts = Hosts::new(3);
     hosts.start(1);
-    hosts.host(1).outage = Some(Outage::DaemonDown);
-    hosts.start(2);
     hosts.host(1).outage = Some(Outage::HostDown);
+    hosts.host(3).outage = Some(Outage::HostDown);
+    hosts.take_over(2);
+    hosts.host(2).outage = Some(Outage::HostDown);
+
+    hosts.boot(3);
+    hosts.boot(1);
     hosts.settle();
-
     assert_eq!(hosts.serving(), [0; 0]);
-}
 
-#[test]
-fn a_third_host_tells_of_a_takeover_by_a_dead_host() {
-    for has_taken_over in [false, true] {
-        let mut hosts = Hosts::new(3);
-        hosts.start(1);
-        hosts.host(1).outage = Some(Outage::HostDown);
-        if has_taken_over {
-            hosts.start(2);
-        }
-
-        hosts.host(2).outage = Some(Outage::HostDown);
-        hosts.boot(1);
-        hosts.settle();
-        assert_eq!(hosts.serving().is_empty(), has_taken_over);
-    }
-}
-
-/// docs/known-issues.md: the third host has missed the takeover, so only the order of the boots protects the data.
-#[test]
-fn after_a_takeover_without_a_witness_the_host_of_the_new_copy_must_boot_first() {
-    for (boots, serving) in [([3, 1, 2], &[1][..]), ([2, 3, 1], &[2])] {
-        let mut hosts = Hosts::new(3);
-        hosts.start(1);
-        hosts.host(1).outage = Some(Outage::HostDown);
-        hosts.host(3).outage = Some(Outage::HostDown);
-        hosts.start(2);
-        hosts.host(2).outage = Some(Outage::HostDown);
-
-        for host in &boots[..2] {
-            hosts.boot(*host);
-            hosts.settle();
-        }
-        assert_eq!(hosts.serving(), serving, "{boots:?}");
-
-        hosts.boot(boots[2]);
-        hosts.settle();
-        assert_eq!(hosts.serving(), [2], "{boots:?}");
-    }
+    hosts.boot(2);
+    hosts.settle();
+    assert_eq!(hosts.serving(), [2]);
 }
 
 #[test]
@@ -421,7 +443,7 @@ fn a_chosen_container_serves_only_after_the_holder_has_stopped_serving() {
 }
 
 #[test]
-fn a_rival_on_the_same_host_waits_and_then_comes_first() {
+fn a_rival_on_the_same_host_waits_also_after_the_holder_is_gone() {
     let mut hosts = Hosts::new(2);
     hosts.start(2);
     hosts.start(1);
@@ -435,7 +457,7 @@ fn a_rival_on_the_same_host_waits_and_then_comes_first() {
 
     hosts.remove(2, "renamed");
     hosts.settle();
-    assert_eq!(hosts.serving(), [2]);
+    assert_eq!(hosts.serving(), [0; 0]);
 }
 
 #[test]
@@ -477,11 +499,12 @@ fn a_copy_waits_for_the_container_of_an_older_daemon() {
 fn a_created_successor_keeps_the_role_of_its_name() {
     let mut hosts = Hosts::new(1);
     hosts.start(1);
+    hosts.host(1).roles.containers.get_mut("db").unwrap().lasting_paths = Some(Vec::new());
 
     let missing = |containers: Vec<_>| {
         let mut details = Details::default();
         details.apply(containers.into_iter().collect());
-        hosts.hosts[&1].roles.missing(&details)
+        hosts.hosts[&1].roles.removed(&details, &Table::default())
     };
     let seen = |id: &str, idle: bool| {
         (id.to_owned(), Some(ContainerDetails { name: "db".to_owned(), is_running: !idle, ..Default::default() }))
@@ -490,31 +513,6 @@ fn a_created_successor_keeps_the_role_of_its_name() {
     assert!(missing(vec![seen("c2", true)]).is_empty());
     assert_eq!(missing(vec![seen("c2", false)]).len(), 1, "the successor runs without the label");
     assert_eq!(missing(Vec::new()).len(), 1);
-}
-
-#[test]
-fn a_service_with_data_on_two_hosts_gets_a_warning() {
-    let single = [("pontoon.single", "true")];
-    for (first, second, is_warned) in [
-        (&[][..], &[][..], true),
-        (&single, &[], true),
-        (&single, &single, false),
-        (&[], &[("pontoon.replicas", "true")], false),
-        (&[], &[("pontoon.replicas", "false")], true),
-        (&[], &[(compose::ONE_OFF, "True")], false),
-        (&[], &[(compose::PROJECT, "blog")], false),
-    ] {
-        let mut hosts = Hosts::new(2);
-        for (host, name, more) in [(1, "db-1", first), (1, "db-2", first), (2, "db-1", second)] {
-            let mut labels = of_service(more);
-            volumes::add_mark(&mut labels);
-            hosts.create_with(host, name, labels);
-        }
-        hosts.share_rows(2);
-
-        let warnings = volumes::warnings(&hosts.view(1), &BTreeSet::new());
-        assert_eq!(warnings.len(), usize::from(is_warned), "{first:?} {second:?}");
-    }
 }
 
 #[test]
@@ -529,20 +527,6 @@ fn sockets_and_the_time_zone_are_no_data() {
         ("tmpfs", "", false),
     ] {
         assert_eq!(volumes::may_have_data(kind, source), expected, "{source}");
-    }
-}
-
-#[test]
-fn the_warning_about_data_names_a_dead_host_if_only_one_copy_answers() {
-    for (count, expected) in [(2, "different data once node2 is back;"), (3, "different data;")] {
-        let mut hosts = Hosts::new(count);
-        for id in 1..=count {
-            hosts.create_with(id, "db", labels(&[(volumes::DATA_LABEL, "shop/db")]));
-            hosts.share_rows(id);
-        }
-
-        let warning = String::from_iter(volumes::warnings(&hosts.view(1), &[NodeId(2)].into()));
-        assert!(warning.contains(expected), "{warning}");
     }
 }
 
@@ -576,34 +560,15 @@ fn the_older_host_wins_a_race_and_serves_once_the_loser_waits() {
     hosts.create(2, "db");
 
     for (id, role, expected) in [
-        (1, "new 0 shop/db", [true, true, true, false]),
-        (2, "waiting 0 shop/db", [false, false, true, false]),
-        (1, "serving 1 shop/db", [false, false, false, true]),
+        (1, "new 0 shop/db", [true, true, false]),
+        (2, "waiting 0 shop/db", [false, false, false]),
+        (1, "serving 1 shop/db", [false, false, true]),
     ] {
         assert_eq!(hosts.next_role(id), role);
         let roles = &hosts.hosts[&id].roles;
-        assert_eq!([roles.has_new(), roles.is_undecided(), roles.needs_answers(), roles.serves("db")], expected);
+        assert_eq!([roles.is_undecided(), roles.needs_answers(), roles.serves("db")], expected);
         assert!(!roles.is_empty());
     }
-}
-
-#[test]
-fn a_container_that_has_waited_loses_a_race_with_a_new_container() {
-    let mut hosts = Hosts::with_standby(2);
-    hosts.remove(2, "db");
-    assert_eq!(hosts.next_role(1), "candidate 1 shop/db");
-
-    hosts.create(2, "db");
-    assert_eq!(hosts.next_role(1), "waiting 1 shop/db");
-}
-
-#[test]
-fn a_stopped_container_takes_no_vacant_role() {
-    let mut hosts = Hosts::with_standby(2);
-    hosts.own_rows(1)[0].endpoint.state = EndpointState::Stopped;
-    hosts.remove(2, "db");
-
-    assert_eq!(hosts.next_role(1), "waiting 1 shop/db");
 }
 
 #[test]
@@ -614,7 +579,7 @@ fn a_copy_waits_for_a_silent_holder_whose_row_is_gone() {
     hosts.host(2).outage = Some(Outage::HostDown);
     hosts.start_cache(3);
 
-    let expected = "container db on node1 waits (pontoon.single), because the host of the other copy has not confirmed";
+    let expected = "container db on node1 waits (pontoon.single), because another copy has served, and its removal";
     assert!(hosts.warnings(1).starts_with(expected), "{}", hosts.warnings(1));
 }
 
@@ -647,7 +612,7 @@ fn a_holder_keeps_asking_the_host_that_has_missed_the_takeover_until_it_loses_th
 }
 
 #[test]
-fn the_file_of_roles_has_the_present_networks_and_no_holder_after_a_choice() {
+fn the_file_of_roles_has_the_present_networks_after_a_choice() {
     let mut hosts = Hosts::with_standby(2);
     hosts.choose(1);
     hosts.own_rows(1)[0].endpoint.network = NetworkId(7);
@@ -655,7 +620,7 @@ fn the_file_of_roles_has_the_present_networks_and_no_holder_after_a_choice() {
 
     let role = serde_json::json!({"phase": "confirming", "generation": 4, "group": "shop/db"});
     let expected = serde_json::json!({
-        "role": role, "id": "c2", "networks": [7], "excused": [], "holder": null, "untold": {}, "volumes": null,
+        "role": role, "id": "c2", "networks": [7], "excused": [], "untold": {}, "volumes": null, "admitted": ["net1"],
         "names": {"7": {"network": "net1", "signature": null}},
         "history": {"served": "never", "is_stale": false, "successor": null},
     });
@@ -681,9 +646,10 @@ fn a_user_means_a_container_by_its_name_or_its_service() {
     hosts.create(1, "a");
     hosts.create(1, "b");
     hosts.start_cache(1);
+    let table = hosts.table(1);
 
     for (wanted, names) in [("a", &["a"][..]), ("db", &["a", "b"]), ("shop/db", &["a", "b"]), ("shop", &[])] {
-        assert_eq!(hosts.hosts[&1].roles.called(wanted), names, "{wanted}");
+        assert_eq!(hosts.hosts[&1].roles.called(wanted, &table), names, "{wanted}");
     }
 }
 
@@ -699,8 +665,8 @@ fn a_user_means_a_removed_container_only_if_no_other_fits() {
     hosts.own_rows(1)[0].endpoint.name = "renamed".to_owned();
     let table = hosts.table(1);
 
-    assert_eq!(hosts.hosts[&1].roles.called_in("db", &table), ["b"]);
-    assert_eq!(hosts.hosts[&1].roles.called_in("a", &table), ["a"]);
+    assert_eq!(hosts.hosts[&1].roles.called("db", &table), ["b"]);
+    assert_eq!(hosts.hosts[&1].roles.called("a", &table), ["a"]);
 }
 
 #[test]
@@ -709,7 +675,7 @@ fn a_takeover_lets_no_other_database_of_the_dead_host_wait() {
     hosts.start(1);
     hosts.start_cache(1);
     hosts.host(1).outage = Some(Outage::HostDown);
-    hosts.start(2);
+    hosts.take_over(2);
     hosts.create(2, "copy");
 
     let view = hosts.view(2);
@@ -721,7 +687,7 @@ fn a_deployment_does_not_wait_for_a_holder_that_has_missed_the_takeover() {
     let mut hosts = Hosts::new(3);
     hosts.start(1);
     hosts.host(1).outage = Some(Outage::HostDown);
-    hosts.start(2);
+    hosts.take_over(2);
     hosts.remove(2, "db");
 
     // The third host still lists the first copy as the holder.
@@ -752,7 +718,7 @@ fn a_reported_role_follows_the_group_of_its_container() {
     let labels = Arc::new(ContainerLabels { effective: needed.clone(), inherited: Vec::new() });
     let container = RunningContainer { name: "renamed".into(), labels, ..Default::default() };
 
-    add_role(&mut needed, &container, "net1", reported.as_ref());
+    add_role(&mut needed, &container, "net1", reported.as_ref(), FirstSeen::AtStart);
     assert_eq!(needed[ROLE_LABEL], "serving 1 renamed");
 }
 
@@ -766,7 +732,7 @@ proptest! {
                 0 | 1 => hosts.create(id, "db"),
                 2 => hosts.remove(id, "db"),
                 3 => hosts.boot(id),
-                4 => hosts.choose(id),
+                4 if !hosts.own_rows(id).is_empty() => hosts.choose(id),
                 5 | 6 => hosts.share_rows(id),
                 _ => hosts.round(id),
             }

@@ -2,13 +2,13 @@
 //! a volume counts by the birth time of its folder.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use pontoon_model::object::Labels;
 use pontoon_model::report::Row;
 use serde::{Deserialize, Serialize};
 
 use super::history::History;
+use crate::containers::volumes::MountSource;
 
 /// Key of the label of a container and of its workload that has the birth times of its volumes.
 pub(super) const VOLUMES_LABEL: &str = "volumes.pontoon";
@@ -60,11 +60,11 @@ pub fn mark_empty(labels: &mut Labels) {
     labels.insert(EMPTY_LABEL.to_owned(), "true".to_owned());
 }
 
-/// Adds the birth times of all writable volumes of a container to its labels. The times count from the Unix epoch.
-pub fn add_volumes(labels: &mut Labels, births: &[Duration]) {
-    let births: Births = births.iter().map(|birth| birth.as_nanos().to_string()).collect();
+/// Adds the birth times of the writable volumes of a container to its labels, if all of them are known.
+pub fn add_volumes(labels: &mut Labels, sources: &[MountSource]) {
+    let births: Option<Births> = sources.iter().map(|source| Some(source.birth?.as_nanos().to_string())).collect();
 
-    if !births.is_empty() {
+    if let Some(births) = births.filter(|births| !births.is_empty()) {
         labels.insert(VOLUMES_LABEL.to_owned(), Vec::from_iter(births.into_iter().take(MAX_BIRTHS)).join(" "));
     }
 }

@@ -15,7 +15,6 @@ fn a_node_reports_only_the_labels_that_the_cluster_needs() {
     for (of_network, needed, private) in [
         ("", "tier=front", "secret=1, com.docker.compose.project=shop, com.docker.compose.service=web"),
         ("", "pontoon.service=web, com.docker.compose.project=shop", "secret=1"),
-        ("", "data.pontoon=shop/web", ""),
         ("", "", job),
         ("pontoon.egress=audit", job, "secret=1"),
     ] {

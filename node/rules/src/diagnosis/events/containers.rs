@@ -219,9 +219,7 @@ impl KnownContainers {
         }
 
         match (before.as_ref().is_some_and(|before| before.waits), after.waits) {
-            (false, true) => {
-                report.container(&after, "wait", Level::Warning, "waits because of its label pontoon.single")
-            }
+            (false, true) => report.container(&after, "wait", Level::Warning, "waits because another copy may serve"),
             (true, false) => report.container(&after, "serve", Level::Ok, "serves, and no longer waits"),
             _ => {}
         }

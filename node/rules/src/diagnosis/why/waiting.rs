@@ -1,4 +1,4 @@
-//! The steps for containers that wait because of the label `pontoon.single`.
+//! The steps for containers that wait because another copy may serve.
 
 use pontoon_model::object::Endpoint;
 use pontoon_proto::v1::StepKind;

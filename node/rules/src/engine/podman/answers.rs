@@ -321,8 +321,9 @@ impl PodmanContainer {
         })
     }
 
-    pub(super) fn has_data(&self) -> bool {
-        self.mounts.iter().any(|mount| mount.is_writable && may_have_data(&mount.r#type, &mount.source))
+    pub(super) fn data_sources(&self) -> impl Iterator<Item = &String> {
+        let with_data = self.mounts.iter().filter(|own| own.is_writable && may_have_data(&own.r#type, &own.source));
+        with_data.map(|mount| &mount.source)
     }
 }
 

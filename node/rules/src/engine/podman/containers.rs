@@ -2,6 +2,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use pontoon_model::command::PlaceEndpoint;
 use pontoon_model::container::{Health, HealthAndPorts};
@@ -19,7 +20,6 @@ use crate::containers::labels::limits;
 use crate::containers::labels::values::ContainerLabels;
 use crate::containers::runtime::ContainerRecord;
 use crate::containers::table::Event;
-use crate::containers::volumes;
 use crate::engine::stopped::{max_retained, stop_time};
 
 /// Starts of the labels that podman itself gives to the containers of a pod.
@@ -66,10 +66,12 @@ impl PodmanInspection {
         record.add_labels(known.given.clone());
         record.name_servers.clone_from(&self.container.host_config.dns);
         record.extra_hosts.clone_from(&self.container.host_config.extra_hosts);
-        if self.container.has_data() {
-            volumes::add_mark(&mut record.labels);
-        }
         ContainerRecord { is_stopping, resolv_conf, is_inspected: true, ..record }
+    }
+
+    /// Returns the host's paths of the mounts to which the container, or a member of its pod, can write data.
+    pub fn data_sources(&self) -> Vec<PathBuf> {
+        self.all().flat_map(PodmanContainer::data_sources).map(PathBuf::from).collect()
     }
 
     /// Returns one of the `networks` on which the container runs without a row.

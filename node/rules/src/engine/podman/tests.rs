@@ -327,7 +327,7 @@ fn an_inspection_has_the_namespace_the_interfaces_and_the_ports() {
 fn only_a_writable_and_lasting_mount_has_data() {
     for (kind, is_writable, expected) in [("volume", true, true), ("volume", false, false), ("tmpfs", true, false)] {
         let found = inspected(json!({ "Mounts": [{ "Type": kind, "RW": is_writable }] }));
-        assert_eq!(found.container.has_data(), expected, "{kind} {is_writable}");
+        assert_eq!(!found.data_sources().is_empty(), expected, "{kind} {is_writable}");
     }
 }
 

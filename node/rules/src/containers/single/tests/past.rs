@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::containers::single::{add_networks, add_volumes, mark_empty, overlaps, shared_name_of, shared_names};
+use crate::containers::volumes::MountSource;
 use crate::diagnosis::events::of_roles;
 
 impl Hosts {
@@ -15,14 +16,14 @@ impl Hosts {
         hosts
     }
 
-    /// Returns two hosts, of which the second has started its copy 5 s after the first one was cut off.
+    /// Returns two hosts, of which the second has chosen its copy 5 s after the first one was cut off.
     fn started_across_a_cut() -> Self {
         let mut hosts = Self::new(2);
         hosts.start(1);
         hosts.host(1).side = 1;
 
         hosts.now += Duration::from_secs(5);
-        hosts.start(2);
+        hosts.take_over(2);
         hosts
     }
 
@@ -40,7 +41,7 @@ impl Hosts {
     pub(super) fn deploy_with(&mut self, id: u64, project: &str, births: &[u64]) {
         let mut labels = of_service(&[("pontoon.single", "true"), (compose::PROJECT, project)]);
         add_networks(&mut labels, std::iter::empty());
-        add_volumes(&mut labels, &Vec::from_iter(births.iter().map(|birth| Duration::from_secs(*birth))));
+        add_volumes(&mut labels, &sources(births));
 
         self.create_with(id, &format!("{project}-db-1"), labels);
         self.own_rows(id).last_mut().unwrap().endpoint.aliases = vec!["db".to_owned()];
@@ -52,7 +53,7 @@ impl Hosts {
     pub(super) fn start_with(&mut self, id: u64, [project, service]: [&str; 2], births: &[u64]) {
         let mut labels =
             labels(&[("pontoon.single", "true"), (compose::PROJECT, project), (compose::SERVICE, service)]);
-        add_volumes(&mut labels, &Vec::from_iter(births.iter().map(|birth| Duration::from_secs(*birth))));
+        add_volumes(&mut labels, &sources(births));
         if births.iter().all(|birth| *birth > 100) {
             mark_empty(&mut labels);
         }
@@ -67,6 +68,7 @@ impl Hosts {
         hosts.start_with(1, DB, births);
         hosts.host(1).outage = Some(Outage::HostDown);
         hosts.start_with(2, DB, &[50]);
+        hosts.choose_named(2, "shop-db");
         hosts.boot(1);
         hosts.settle();
 
@@ -78,6 +80,16 @@ impl Hosts {
         self.with_round(id, |roles, round| roles.choose(name, round));
         self.settle();
     }
+}
+
+/// Returns folders with these birth times, in seconds.
+pub(super) fn sources(births: &[u64]) -> Vec<MountSource> {
+    let source = |birth: &u64| MountSource {
+        path: format!("/srv/{birth}").into(),
+        is_folder: Some(true),
+        birth: Some(Duration::from_secs(*birth)),
+    };
+    births.iter().map(source).collect()
 }
 
 pub(super) const DB: [&str; 2] = ["shop", "db"];
@@ -142,11 +154,11 @@ fn a_database_moves_back_and_forth_if_each_copy_is_removed_first() {
 fn an_earlier_holder_that_has_waited_beside_a_serving_rival_is_stale() {
     let mut hosts = Hosts::with_standby(2);
     hosts.remove(2, "db");
-    hosts.settle();
+    hosts.restart(1, "db");
     hosts.start(2);
 
     hosts.remove(1, "db");
-    hosts.settle();
+    hosts.restart(2, "db");
     assert_eq!(hosts.serving(), [0; 0]);
 }
 
@@ -157,7 +169,7 @@ fn a_stale_copy_has_no_past_only_if_all_its_volumes_are_new_and_empty() {
     for (births, serves) in cases {
         let mut hosts = Hosts::with_stale_volumes(&[1, 2]);
         hosts.remove(1, "shop-db");
-        hosts.host(2).outage = Some(Outage::HostDown);
+        hosts.remove(2, "shop-db");
 
         hosts.start_with(1, DB, births);
         assert_eq!(hosts.serving() == [1], serves, "{births:?}");
@@ -210,6 +222,7 @@ fn a_renamed_holder_serves_although_a_former_name_on_its_host_is_stale() {
         hosts.deploy_with(1, "first", &[10]);
         hosts.host(1).outage = Some(Outage::HostDown);
         hosts.deploy_with(2, "first", &[50]);
+        hosts.choose_named(2, "first-db-1");
         hosts.boot(1);
         hosts.settle();
 
@@ -306,7 +319,7 @@ fn a_waiting_copy_of_format_4_is_stale_if_the_role_has_changed_hands() {
         hosts.host(1).roles =
             serde_json::from_value(serde_json::json!({"boot_id": "", "containers": {"db": own}})).unwrap();
         hosts.boot(1);
-        hosts.settle();
+        hosts.restart(1, "db");
         assert_eq!(hosts.serving(), serving);
     }
 }
@@ -318,7 +331,7 @@ fn a_boot_does_not_make_a_copy_stale_that_has_never_served() {
     hosts.boot(1);
 
     hosts.remove(2, "db");
-    hosts.settle();
+    hosts.restart(1, "db");
     assert_eq!(hosts.serving(), [1]);
 }
 
@@ -353,6 +366,7 @@ fn a_renamed_project_has_the_role_or_the_past_of_its_predecessor_on_the_host() {
 
     hosts.host(1).outage = Some(Outage::HostDown);
     hosts.deploy(2, "shop", "shop-db-1", &[]);
+    hosts.choose_named(2, "shop-db-1");
     hosts.boot(1);
     hosts.settle();
     assert_eq!(hosts.serving(), [2]);
@@ -375,7 +389,7 @@ fn the_advice_shows_when_each_copy_last_served() {
 
     hosts.host(1).outage = Some(Outage::HostDown);
     pass(&mut hosts, 50);
-    hosts.start(2);
+    hosts.take_over(2);
     pass(&mut hosts, 60);
     hosts.boot(1);
     hosts.settle();

@@ -9,7 +9,7 @@ use crate::containers::single::rival::{Phase, Role};
 
 /// Returns a container of the service `shop/db` that has never served.
 pub(super) fn record(phase: Phase, generation: u64) -> OwnContainer {
-    let role = Role { phase, generation, group: "shop/db".to_owned() };
+    let role = Role { phase, generation, group: "shop/db".to_owned(), is_implied: false };
     OwnContainer { networks: [NETWORK.0].into(), ..OwnContainer::new(role) }
 }
 
@@ -37,23 +37,32 @@ pub(super) fn roles_of<const N: usize>(containers: [(&str, OwnContainer); N]) ->
 }
 
 #[test]
-fn a_removed_holder_leaves_its_role_to_no_stale_copy_and_to_no_other_service() {
-    let waiting = record(Phase::Waiting, 1);
+fn a_removed_holder_leaves_its_role_to_no_other_container() {
+    let mut roles = roles_of([("db", record(Phase::Serving, 1)), ("other", record(Phase::Waiting, 1))]);
+    roles.end("db");
 
-    for (other, serves) in [(waiting.clone(), true), (waiting.clone().stale(), false), (waiting.in_group("x"), false)] {
-        let mut roles = roles_of([("db", record(Phase::Serving, 1)), ("other", other.clone())]);
-        roles.end("db");
-        assert_eq!(roles.serves("other"), serves, "{other:?}");
-    }
+    assert!(!roles.serves("other"));
 }
 
 #[test]
-fn a_removed_container_without_a_past_leaves_no_record() {
+fn a_removed_container_without_a_past_leaves_no_record_after_a_departure() {
     let mut roles = roles_of([("db", record(Phase::Waiting, 1))]);
     roles.end("db");
 
-    assert_eq!(roles, Roles::default());
     assert_eq!(roles.without_cluster(), None);
+}
+
+#[test]
+fn only_the_latest_removed_containers_without_the_label_keep_their_role() {
+    let mut roles = Roles::default();
+    for time in 0..=257 {
+        let mut own = record(Phase::Serving, 1).served(Served::Until(time));
+        own.role.is_implied = time > 0;
+        roles.containers.insert(time.to_string(), own);
+    }
+
+    let ending = roles.removed(&Details::default(), &Table::default());
+    assert_eq!(Vec::from_iter(ending.iter().map(|own| own.name.as_str())), ["1"]);
 }
 
 #[test]
@@ -75,7 +84,7 @@ fn only_the_oldest_records_that_guard_nothing_are_forgotten() {
 
 #[test]
 fn the_past_of_a_host_without_a_cluster_has_no_role_and_names_no_node() {
-    let own = OwnContainer { holder: Some(2), untold: [(3, 1)].into(), ..record(Phase::Waiting, 1).stale() };
+    let own = OwnContainer { untold: [(3, 1)].into(), ..record(Phase::Waiting, 1).stale() };
     let past = roles_of([("db", own)]).without_cluster().unwrap();
 
     assert!(past.is_empty());

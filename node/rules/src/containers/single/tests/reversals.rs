@@ -20,6 +20,7 @@ impl Hosts {
         self.remove(1, "shop-db");
         self.host(2).outage = Some(Outage::HostDown);
         self.start_with(1, DB, &[101]);
+        self.choose_named(1, "shop-db");
         self.boot(2);
         self.settle();
     }
