@@ -1,8 +1,6 @@
-//! A database with the label `pontoon.single` on every host. Only the copy that the user has started or chosen last may
+//! A database with the label `pontoon.single` on every host. Only the copy that the user has chosen last may
 //! get a write.
 
-use std::collections::BTreeSet;
-use std::mem;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Result, ensure};
@@ -12,17 +10,12 @@ use pontoon_tests::{elapse, time_limit};
 
 use crate::record::{Kind, Record};
 
-/// Time after which a host has forgotten a removed container: 15 s, and the interval of its checks.
-const FORGETTING: Duration = Duration::from_secs(22);
-
 /// The copies of the database.
 #[derive(Debug)]
 pub(crate) struct Databases {
     ledgers: Vec<Ledger>,
     /// Host of the copy that must get the writes.
     current: Mutex<usize>,
-    /// Hosts whose copy has served. A new container on the same data does not take the role by itself.
-    former: Mutex<BTreeSet<usize>>,
     /// Final size of each old copy. `None`: the copy may get writes.
     closed: Mutex<Vec<Option<usize>>>,
 }
@@ -37,7 +30,7 @@ impl Databases {
         }
 
         let closed = hosts.map(|host| (host > 0).then_some(0)).collect();
-        let databases = Self { ledgers, current: Mutex::new(0), former: Mutex::default(), closed: Mutex::new(closed) };
+        let databases = Self { ledgers, current: Mutex::new(0), closed: Mutex::new(closed) };
         databases.serves_all(deadline)?;
         Ok(databases)
     }
@@ -52,26 +45,13 @@ impl Databases {
         self.ledgers[host].compose(cluster, &format!("{line} db"))
     }
 
-    /// Removes the copy of a host, so that the next copy there is a new one.
-    pub(crate) fn remove(&self, cluster: &Cluster, host: usize) -> Result<()> {
-        self.compose(cluster, host, "rm --stop --force")?;
-        elapse(time_limit(FORGETTING));
-        Ok(())
-    }
-
-    /// Takes over as docs/outages.md says: starts the copy of a host, and chooses it if it waits or has old data.
+    /// Takes over as docs/outages.md says: starts the copy of a host, and chooses it.
     pub(crate) fn take_over(&self, cluster: &Cluster, host: usize, deadline: Duration) -> Result<()> {
         self.closed.lock()[host] = None;
-        let old = mem::replace(&mut *self.current.lock(), host);
-        self.former.lock().insert(old);
+        *self.current.lock() = host;
 
-        let exists = cluster.client(host).get(&format!("/containers/{}/json", Ledger::DB)).is_ok();
-        if !exists {
-            self.compose(cluster, host, "up -d")?;
-        }
-        if exists || self.former.lock().contains(&host) {
-            cluster.cli(host).run("choose db")?;
-        }
+        self.compose(cluster, host, "up -d")?;
+        cluster.cli(host).run("choose db")?;
         self.ledgers[host].serves(&[host], deadline)
     }
 

@@ -1,4 +1,4 @@
-//! The judge of the PostgreSQL clients: a client reads every acknowledged write, unless the user has started or chosen
+//! The judge of the PostgreSQL clients: a client reads every acknowledged write, unless the user has chosen
 //! another copy since.
 //!
 //! All clients append to one file, so the order of the lines is the order of the events. An attempt writes a numbered row,
@@ -16,7 +16,7 @@ type Row = (String, u64);
 /// The acknowledged writes since the user's last decision.
 #[derive(Debug, Default)]
 pub(crate) struct History {
-    /// Host of the copy that the user has started or chosen last.
+    /// Host of the copy that the user has chosen last.
     copy: String,
     /// Host whose client may still use the replaced copy, because that host is cut off.
     excused: Option<String>,
@@ -26,7 +26,7 @@ pub(crate) struct History {
 }
 
 impl History {
-    /// Begins the history of a copy that the user starts or chooses now.
+    /// Begins the history of a copy that the user chooses now.
     pub(crate) fn of(copy: String, excused: Option<String>) -> Self {
         Self { copy, excused, ..Self::default() }
     }

@@ -4,7 +4,7 @@
 //! deployments. All faults end with their episode, and the application must then recover. [`record::Kind`] lists the
 //! violations. Between the episodes, hosts take the [`databases`] over. The run continues after a violation, so
 //! that no kind hides another kind. Beside the application, the hosts deploy new and renamed [`projects`], and
-//! pause and rename the project of [`postgres`].
+//! pause and rename the projects of [`postgres`], and make slips with them.
 
 mod app;
 mod balancers;
@@ -116,7 +116,7 @@ fn run(cluster: &mut Cluster, options: &CommandLine, seed: u64, record: &Record)
         let databases = stage.databases();
         scope.spawn(move || repeat(stop, quick, || databases.check(record)));
         let postgres = stage.postgres();
-        scope.spawn(move || repeat(stop, || QUIET_PAUSE, || postgres.check(record)));
+        scope.spawn(move || repeat(stop, || QUIET_PAUSE, || postgres.iter().for_each(|each| each.check(record))));
         for (host, writes) in writes.iter().enumerate() {
             let mut watch = StatusWatch::new(writes);
             scope.spawn(move || repeat(stop, || QUIET_PAUSE, || watch.check(record)));

@@ -11,9 +11,8 @@ use rand::{RngExt, SeedableRng};
 /// Durations of a fault, in milliseconds: shorter than an election, a few timeouts, and long enough to judge `status`.
 const DURATIONS: [u64; 5] = [300, 2_000, 6_000, 14_000, 14_000];
 
-/// Durations of a pause between `compose down` and `up`, in milliseconds. A host forgets a removed container after 15 s,
-/// so the ranges lie before, around and beyond that time.
-const PAUSES: [Range<u64>; 4] = [0..13_000, 13_000..18_000, 18_000..30_000, 18_000..30_000];
+/// Durations of a pause between `compose down` and `up`, in milliseconds.
+const PAUSES: [Range<u64>; 2] = [0..5_000, 15_000..20_000];
 
 /// Kinds of faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -137,7 +136,24 @@ pub(crate) struct Pause {
     pub(crate) renames: bool,
     /// True for the copy on the host after that of the serving copy.
     pub(crate) is_of_waiting_copy: bool,
+    /// Slip on the other hosts, at the end of the pause.
+    pub(crate) slip: Slip,
 }
+
+/// An ordinary mistake with the project of PostgreSQL. None is a decision against the data.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Slip {
+    /// `up` with the database's profile on the other hosts.
+    WrongProfile,
+    /// `compose run` on the other hosts, for a job that depends on the database.
+    Run,
+    /// `up` on all hosts at once.
+    UpEverywhere,
+    /// `up` under another project name, on each host.
+    SecondProject,
+}
+
+const SLIPS: [Slip; 4] = [Slip::WrongProfile, Slip::Run, Slip::UpEverywhere, Slip::SecondProject];
 
 /// An event of an episode.
 #[derive(Debug, Clone, Copy)]
@@ -147,6 +163,7 @@ pub(crate) enum Event {
     Deploy(usize, Deployment),
     Launch(usize, Launch),
     Pause(Pause),
+    Slip(Slip),
     Wait(Duration),
 }
 
@@ -156,8 +173,10 @@ pub(crate) enum Event {
 pub(crate) fn opening() -> Vec<Event> {
     let fault = Fault { harm: Harm::DaemonKill, host: 1, peer: 0 };
     let exchange = Event::Deploy(0, Deployment::Exchange);
-    let pause = Event::Pause(Pause { duration: Duration::from_secs(20), renames: false, is_of_waiting_copy: false });
-    vec![Event::Begin(fault), exchange, Event::Wait(Duration::from_secs(2)), Event::End(fault), pause]
+    let pause = Pause { duration: Duration::from_secs(20), renames: false, is_of_waiting_copy: false, slip: Slip::Run };
+
+    let wait = Event::Wait(Duration::from_secs(2));
+    vec![Event::Begin(fault), exchange, wait, Event::End(fault), Event::Pause(pause), Event::Slip(Slip::SecondProject)]
 }
 
 /// The loss of the host with the database, and the takeover by the next host.
@@ -165,7 +184,7 @@ pub(crate) fn opening() -> Vec<Event> {
 pub(crate) struct Takeover {
     pub(crate) harm: Harm,
     /// True if the next host starts a new copy, and PostgreSQL under a new project name. Otherwise the user chooses the
-    /// copy that waits there.
+    /// copy that is there.
     pub(crate) is_new_copy: bool,
 }
 
@@ -183,7 +202,7 @@ pub(crate) fn takeover_before(episode: usize, seed: u64) -> Option<Takeover> {
 #[derive(Debug)]
 pub(crate) struct Schedule {
     rng: StdRng,
-    /// Source of the pauses, which therefore change no fault of a seed.
+    /// Source of the pauses and the slips, which therefore change no fault of a seed.
     pause_rng: StdRng,
     hosts: usize,
     /// Rest of the shuffled [`HARMS`].
@@ -218,11 +237,19 @@ impl Schedule {
         let rng = &mut self.pause_rng;
         let range = PAUSES[rng.random_range(0..PAUSES.len())].clone();
         let duration = Duration::from_millis(rng.random_range(range));
-        let pause = Pause { duration, renames: rng.random_bool(0.5), is_of_waiting_copy: rng.random_bool(0.3) };
+        let slip = SLIPS[rng.random_range(0..SLIPS.len())];
+        let pause = Pause { duration, renames: rng.random_bool(0.5), is_of_waiting_copy: rng.random_bool(0.3), slip };
 
         if rng.random_bool(0.5) {
             events.insert(rng.random_range(0..=events.len()), Event::Pause(pause));
         }
+    }
+
+    /// Inserts a slip at any place of an episode.
+    fn add_slip(&mut self, events: &mut Vec<Event>) {
+        let rng = &mut self.pause_rng;
+        let slip = SLIPS[rng.random_range(0..SLIPS.len())];
+        events.insert(rng.random_range(0..=events.len()), Event::Slip(slip));
     }
 
     /// Returns a project with some probability, on one living host or on all of them.
@@ -278,6 +305,7 @@ impl Iterator for Schedule {
             events.extend([self.wait(), Event::End(fault)]);
         }
         self.add_pause(&mut events);
+        self.add_slip(&mut events);
         Some(events)
     }
 }
@@ -292,10 +320,11 @@ impl fmt::Display for Event {
                 write!(f, "deploy the project of h{} on h{}", other + 1, host + 1)
             }
             Self::Launch(host, launch) => write!(f, "deploy a {launch:?} project on h{}", host + 1),
-            Self::Pause(Pause { duration, renames, is_of_waiting_copy }) => {
+            Self::Pause(Pause { duration, renames, is_of_waiting_copy, .. }) => {
                 let copy = if *is_of_waiting_copy { "a waiting" } else { "the serving" };
                 write!(f, "pause {copy} PostgreSQL for {duration:?}{}", if *renames { ", and rename it" } else { "" })
             }
+            Self::Slip(slip) => write!(f, "slip: {slip:?}"),
             Self::Wait(duration) => write!(f, "wait {duration:?}"),
         }
     }

@@ -16,7 +16,7 @@ use crate::policy::PolicyWatch;
 use crate::postgres::Postgres;
 use crate::projects::Projects;
 use crate::record::{Kind, Record};
-use crate::schedule::{Deployment, Event, Fault, Harm, Launch, Pause, Takeover};
+use crate::schedule::{Deployment, Event, Fault, Harm, Launch, Pause, Slip, Takeover};
 use crate::servers::{self, Hosts};
 use crate::status::Writes;
 use crate::{folders, podman};
@@ -42,7 +42,7 @@ pub(crate) struct Stage<'a> {
     record: &'a Record,
     balancers: Vec<Balancer>,
     databases: Arc<Databases>,
-    postgres: Arc<Postgres>,
+    postgres: Arc<[Postgres; 2]>,
     projects: Projects,
     faults: Vec<Fault>,
     /// Pause whose host could not deploy. It follows the last fault of its episode.
@@ -61,7 +61,7 @@ impl<'a> Stage<'a> {
         record: &'a Record,
     ) -> Result<Self> {
         let databases = Arc::new(Databases::deploy(cluster, RECOVERY)?);
-        let postgres = Arc::new(Postgres::deploy(cluster, RECOVERY)?);
+        let postgres = Arc::new(Postgres::deploy_both(cluster, RECOVERY)?);
         let mut stage = Self {
             cluster,
             hosts,
@@ -101,13 +101,15 @@ impl<'a> Stage<'a> {
         self.databases.clone()
     }
 
-    pub(crate) fn postgres(&self) -> Arc<Postgres> {
+    pub(crate) fn postgres(&self) -> Arc<[Postgres; 2]> {
         self.postgres.clone()
     }
 
     fn wait_for_postgres(&self) -> Result<()> {
-        let served = self.postgres.serves(&Vec::from_iter(0..self.writes.len()), RECOVERY, self.record);
-        served.inspect_err(|_| self.postgres.describe(self.cluster, self.record))
+        self.postgres.iter().try_for_each(|postgres| {
+            let served = postgres.serves(&Vec::from_iter(0..self.writes.len()), RECOVERY, self.record);
+            served.inspect_err(|_| postgres.describe(self.cluster, self.record))
+        })
     }
 
     fn wait_for_balancers(&self) -> Result<()> {
@@ -146,16 +148,18 @@ impl<'a> Stage<'a> {
 
         record.note(format!("{takeover:?} by h{}", new + 1));
         if takeover.is_new_copy {
-            self.postgres.compose(self.cluster, new, "down")?;
-            databases.remove(self.cluster, new)?;
+            self.postgres.iter().try_for_each(|postgres| postgres.compose(self.cluster, new, "down"))?;
+            databases.compose(self.cluster, new, "rm --stop --force")?;
         }
         self.carry_out(Event::Begin(fault))?;
         record.judge(Kind::NoDatabase, databases.take_over(self.cluster, new, RECOVERY));
-        record.judge(Kind::NoDatabase, self.take_postgres_over(takeover, fault));
+        for postgres in self.postgres.iter() {
+            record.judge(Kind::NoDatabase, self.take_postgres_over(postgres, takeover, fault));
+        }
 
         if fault.harm == Harm::Isolation {
             databases.close_after_cut(old, record, || self.carry_out(Event::End(fault)))?;
-            self.postgres.end_excuse(record);
+            self.postgres.iter().for_each(|postgres| postgres.end_excuse(record));
         } else {
             databases.close(old)?;
             self.carry_out(Event::End(fault))?;
@@ -164,16 +168,12 @@ impl<'a> Stage<'a> {
     }
 
     /// Lets the peer of a failed host serve PostgreSQL.
-    fn take_postgres_over(&self, takeover: Takeover, fault: Fault) -> Result<()> {
+    fn take_postgres_over(&self, postgres: &Postgres, takeover: Takeover, fault: Fault) -> Result<()> {
         let new = fault.peer;
-        self.postgres.decide_for(new, (fault.harm == Harm::Isolation).then_some(fault.host), self.record);
+        postgres.decide_for(new, (fault.harm == Harm::Isolation).then_some(fault.host), self.record);
 
-        if takeover.is_new_copy {
-            self.postgres.start_new_copy(self.cluster, new)?;
-        } else {
-            self.postgres.choose(self.cluster, new)?;
-        }
-        self.postgres.serves(&[new], RECOVERY, self.record)
+        postgres.take_over(self.cluster, new, takeover.is_new_copy)?;
+        postgres.serves(&[new], RECOVERY, self.record)
     }
 
     /// Pauses a copy of PostgreSQL, as soon as its host can deploy. The user decides against no copy.
@@ -184,12 +184,30 @@ impl<'a> Stage<'a> {
             return self.record.note(format!("  h{} cannot deploy before the end of the faults", host + 1));
         }
 
-        self.record.judge(Kind::Refusal, self.postgres.compose(self.cluster, host, "down"));
-        elapse(pause.duration);
-        if pause.renames {
-            self.postgres.rename(self.cluster, host);
+        for postgres in self.postgres.iter() {
+            self.record.judge(Kind::Refusal, postgres.compose(self.cluster, host, "down"));
         }
-        self.record.judge(Kind::Refusal, self.postgres.compose(self.cluster, host, "up -d"));
+        elapse(pause.duration);
+        self.record.note(format!("  slip in the pause: {:?}", pause.slip));
+        self.slip(pause.slip, Some(host));
+
+        for postgres in self.postgres.iter() {
+            if pause.renames {
+                postgres.rename(self.cluster, host);
+            }
+            let start = if pause.is_of_waiting_copy { Postgres::start_other } else { Postgres::compose };
+            self.record.judge(Kind::Refusal, start(postgres, self.cluster, host, "up -d"));
+        }
+    }
+
+    /// Makes a slip on the hosts that can deploy, except for a host whose project is `paused`.
+    fn slip(&self, slip: Slip, paused: Option<usize>) {
+        let can_deploy = |host: &usize| Some(*host) != paused && !self.faults.iter().any(|fault| fault.stops(*host));
+        let living = Vec::from_iter((0..self.writes.len()).filter(can_deploy));
+
+        for postgres in self.postgres.iter() {
+            self.record.judge(Kind::Refusal, postgres.slip(self.cluster, slip, self.databases.current(), &living));
+        }
     }
 
     fn carry_out(&mut self, event: Event) -> Result<()> {
@@ -197,6 +215,7 @@ impl<'a> Stage<'a> {
         match event {
             Event::Wait(duration) => elapse(duration),
             Event::Pause(pause) => self.pause(pause),
+            Event::Slip(slip) => self.slip(slip, None),
             Event::Deploy(host, deployment) => self.redeploy(host, deployment),
             Event::Launch(host, launch) => {
                 let has_full_disk = self.faults.iter().any(|fault| fault.harm == Harm::FullDisk && fault.host == host);
@@ -303,7 +322,6 @@ impl<'a> Stage<'a> {
         };
         self.record.judge(Kind::Refusal, result);
 
-        // After a slow `down`, a copy that has never served may take the role. So only PostgreSQL pauses.
         let line = if matches!(deployment, Deployment::StopStart) { "restart" } else { "up -d --force-recreate" };
         self.record.judge(Kind::Refusal, self.databases.compose(self.cluster, host, line));
     }
