@@ -181,6 +181,7 @@ pub(crate) fn start_on(
 
     let host = Host {
         config: daemon.config.clone(),
+        folder: daemon.folder.clone(),
         slot: daemon.slot.clone(),
         features: daemon.features.clone(),
         direct_kernel: machine.direct_kernel,

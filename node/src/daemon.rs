@@ -15,7 +15,7 @@ use crate::config::{Config, UnderlayOptions};
 use crate::engine::EngineFacts;
 use crate::error::{DaemonError, ErrorKind};
 use crate::host;
-use crate::identity::{DataDir, Membership};
+use crate::identity::{DataDir, DataDirError, FolderPresence, Membership};
 use crate::kernel::{CardSetting, KernelError, NeighbourLimits};
 use crate::member::feature::Features;
 use crate::member::{CarriedState, Member};
@@ -52,6 +52,7 @@ pub struct Daemon {
     pub(crate) start_member: StartMember,
     /// Data folder. The lock allows only one change of the cluster membership at a time.
     pub(crate) data: ThreadSafe<Mutex<DataDir>>,
+    pub(crate) folder: FolderPresence,
     member: ThreadSafe<RwLock<Option<Arc<Member>>>>,
     /// Task that renews this member's certificate.
     renewal: parking_lot::Mutex<Option<AbortHandle>>,
@@ -83,6 +84,7 @@ impl Daemon {
             slot,
             stop,
             engine: ThreadSafe::new(engine),
+            folder: data.presence().clone(),
             data: ThreadSafe::new(Mutex::new(data)),
             member: ThreadSafe::new(RwLock::new(None)),
             renewal: parking_lot::Mutex::default(),
@@ -118,6 +120,18 @@ impl Daemon {
         match self.copy.get() {
             Some(error) => Err(error.clone()),
             None => Ok(()),
+        }
+    }
+
+    /// Returns an error if the data folder was deleted, moved or replaced since the start.
+    pub(crate) fn check_folder(&self) -> Result<(), DaemonError> {
+        match self.try_member() {
+            Some(member) => member.check_folder(),
+            None => {
+                let refusal =
+                    |gone: DataDirError| DaemonError::new(ErrorKind::DataDir, gone.to_string(), "restart pontoond");
+                self.folder.check().map_err(refusal)
+            }
         }
     }
 

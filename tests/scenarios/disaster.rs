@@ -6,9 +6,11 @@ use std::process::Command;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use pontoon_tests::lab::{Cluster, Options, run, run_with};
+use pontoon_tests::lab::{Cluster, IMAGE, Options, Pinger, run, run_with};
 use pontoon_tests::wait_for;
 use pontoon_timing::bench_bound;
+
+use crate::docker::{NEWEST, appears, on_engines, reaches, run_on};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -141,6 +143,106 @@ fn a_recovery_that_is_cut_off() -> Result<()> {
         let listed = cluster.cli(2).run("network ls")?;
         ensure!(listed["networks"].as_array().map(Vec::len) == Some(2), "{answer} {listed}");
         Ok(())
+    })
+}
+
+/// Checks that a host refuses a write, and that its status has a failure whose fix has these words.
+fn has_lost_its_folder(cluster: &Cluster, host: usize, fix: &[&str]) -> Result<()> {
+    let cause = "deleted, moved or replaced";
+    cluster.cli(host).refuses("network create never", "DATA_DIR", &[cause, "pontoon status"])?;
+
+    let verdict = &cluster.status(host)?["verdict"];
+    ensure!(verdict["level"] == "failure" && verdict["summary"].to_string().contains(cause), "{verdict}");
+    ensure!(fix.iter().all(|words| verdict["cure"].to_string().contains(words)), "{verdict}");
+    Ok(())
+}
+
+#[test]
+fn the_only_node_confirms_no_write_without_its_data_folder_and_saves_its_state_from_memory() -> Result<()> {
+    on_engines(&[NEWEST], |cluster| {
+        cluster.cli(0).run("network create n --subnet 10.9.0.0/24")?;
+        appears(cluster, 0, "n")?;
+        run_on(cluster, 0, "n", "client", "")?;
+        run_on(cluster, 0, "n", "server", "--ip 10.9.0.99")?;
+        let pings = Pinger::start(&cluster.engine(0).netns("client")?, "10.9.0.99".parse()?, cluster.file("pings"))?;
+
+        // The daemon may create a file during the deletion.
+        let data = cluster.daemon(0).data_dir();
+        wait_for("the deletion", SOON, || Ok(fs::remove_dir_all(&data)?))?;
+        has_lost_its_folder(cluster, 0, &["pontoon backup --stale FILE", "pontoon restore FILE"])?;
+        cluster.engine(0).refuses(&format!("run -d --net n {IMAGE}"), &["deleted, moved or replaced"])?;
+
+        fs::create_dir_all(&data)?;
+        has_lost_its_folder(cluster, 0, &[])?;
+        cluster.cli(0).refuses("recover --force", "DATA_DIR", &["pontoon status"])?;
+        cluster.engine(0).exec("client", "ping -c 1 server")?;
+
+        let backup = cluster.file("backup");
+        cluster.cli(0).run(&format!("backup --stale {}", backup.display()))?;
+        crate::upgrade::leave_nothing(cluster, 0)?;
+        pings.lost_nothing(1)?;
+
+        crate::upgrade::restore(cluster, &backup)?;
+        cluster.cli(0).refuses("network inspect never", "NETWORK_NOT_FOUND", &[])?;
+
+        let id_in_engine = || cluster.engine(0).docker("network inspect --format {{.Id}} n");
+        let of_old_cluster = id_in_engine()?;
+        cluster.engine(0).docker("rm -f client server")?;
+        // The daemon's next scan may remove the old network first.
+        let _ = cluster.engine(0).try_docker(&format!("network rm {of_old_cluster}"))?;
+        wait_for("the network of the new cluster", SOON, || {
+            ensure!(id_in_engine()? != of_old_cluster, "the engine has the old network");
+            Ok(())
+        })?;
+        run_on(cluster, 0, "n", "client", "")?;
+        run_on(cluster, 0, "n", "server", "")?;
+        reaches(cluster, 0, "client", "server")
+    })
+}
+
+#[test]
+fn a_voter_without_its_data_folder_counts_for_no_majority() -> Result<()> {
+    run(|cluster| {
+        cluster.cli(0).run("network create n")?;
+        let leader = cluster.leader()?;
+        let follower = (leader + 1) % 3;
+        let third = (leader + 2) % 3;
+        let (client, _) = cluster.attached(leader, "client", "n")?;
+        let (_, server) = cluster.attached(follower, "server", "n")?;
+        let pings = cluster.pinger(&client, &server)?;
+
+        // A copy takes the place of the follower's folder.
+        cluster.daemon(third).kill9()?;
+        let data = cluster.daemon(follower).data_dir();
+        fs::rename(&data, cluster.file("original"))?;
+        copy(&cluster.file("original"), &data)?;
+        let error = cluster.cli(leader).refused("network create uncertain")?;
+        ensure!(["UNKNOWN_OUTCOME", "NO_QUORUM"].contains(&error.reason.as_str()), "{error}");
+
+        let replace = format!("--replace h{}", follower + 1);
+        has_lost_its_folder(cluster, follower, &[&replace])?;
+        cluster.daemon(third).up()?;
+        crate::upgrade::leave_nothing(cluster, follower)?;
+        let join = format!("{} {replace}", cluster.join_line(follower, leader));
+        wait_for("the replacement", SOON, || cluster.cli(follower).run(&join))?;
+        wait_for("three voters", SOON, || {
+            ensure!(cluster.status(follower)?["tolerates"] == 1, "a voter is missing");
+            Ok(())
+        })?;
+
+        // The others elect a new leader, and the old one returns with its folder.
+        let leader = cluster.leader()?;
+        let data = cluster.daemon(leader).data_dir();
+        fs::rename(&data, cluster.file("moved"))?;
+        has_lost_its_folder(cluster, leader, &["put the folder back"])?;
+        wait_for("a write", SOON, || cluster.cli((leader + 1) % 3).run("node label h1 written=yes"))?;
+
+        cluster.daemon(leader).term()?;
+        fs::rename(cluster.file("moved"), &data)?;
+        cluster.daemon(leader).up()?;
+        cluster.wait_all_ready()?;
+        cluster.wait_same_state()?;
+        pings.lost_nothing(20).map(drop)
     })
 }
 

@@ -161,7 +161,9 @@ fn describe_member(daemon: &Daemon, member: &Member, answers: &Answers, response
             failed_steps: plane.first_pass_done.then_some(plane.failures.len()),
             warnings: response.problems.iter().filter(|problem| problem.cause.is_empty()).count(),
         };
-        let verdict = cluster_view::own_obstacle(member, &reach.place)
+        let verdict = warnings::of_lost_folder(member, reach)
+            .map(|lost| Finding::failure(Check::Status, lost.evidence, lost.cure))
+            .or_else(|| cluster_view::own_obstacle(member, &reach.place))
             .unwrap_or_else(|| most_urgent(daemon, member, state, verdict::verdict(reach, &condition)));
         egress_failure(&response.problems).filter(|_| verdict.level != Severity::Failure).unwrap_or(verdict)
     })

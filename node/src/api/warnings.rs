@@ -88,6 +88,11 @@ fn of_features(member: &Member, reach: &Reach<'_>, concern: Concern) -> Vec<Warn
 /// Returns the warnings about a stopped store, a missing leader, and a majority without a reserve.
 fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<Warning> {
     if let Some(reason) = reach.place.stopped {
+        // `of_lost_folder` has the cause and the fix.
+        if member.check_folder().is_err() {
+            return Vec::new();
+        }
+
         let evidence =
             format!("the store has stopped: {reason}; containers keep their network, but this node accepts no changes");
         let cure = "if this node was removed, run pontoon leave to clean up this host (--force: also if this host has \
@@ -109,11 +114,18 @@ fn of_leader(member: &Member, reach: &Reach<'_>) -> Vec<Warning> {
     warnings
 }
 
+/// Returns the warning about a data folder that was deleted, moved or replaced.
+pub(super) fn of_lost_folder(member: &Member, reach: &Reach<'_>) -> Option<Warning> {
+    let refusal = member.check_folder().err()?;
+    Some(Code::StoreStopped.with(refusal.message, reach.lost_folder_fix()))
+}
+
 /// Returns the warnings that only this node can find, and that the other nodes show too.
 pub(super) fn of_own_host(daemon: &Daemon, member: &Member, reach: &Reach<'_>, status: &StoreStatus) -> Vec<Warning> {
     let state = reach.place.state;
     // The warnings of a guard decide the verdict of the other nodes, so no limit may cut them off.
     let mut warnings = of_features(member, reach, Concern::Host);
+    warnings.extend(of_lost_folder(member, reach));
     warnings.extend(of_other_hosts(member, reach));
 
     warnings.extend(renewal::warning(member.store().key().certified().as_ref(), wall_clock()));

@@ -21,6 +21,12 @@ pub enum DataDirError {
         /// Cause.
         source: io::Error,
     },
+    /// The folder is no longer the one that the running daemon has opened.
+    #[error("the data folder {path} was deleted, moved or replaced while pontoond was running")]
+    Gone {
+        /// Data folder.
+        path: PathBuf,
+    },
     /// Another daemon uses the folder.
     #[error(
         "the data folder {path} is in use by another pontoond; stop the other pontoond, or use another folder with \

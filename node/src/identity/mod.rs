@@ -25,6 +25,7 @@ mod file;
 pub(crate) mod last_vote;
 pub(crate) mod lost;
 mod modes;
+mod presence;
 mod traces;
 mod tunnel;
 
@@ -45,6 +46,7 @@ use file::{
     IdentityFile, PeerFile, lock, make_key, raise_format_in_place, read_cluster_key, read_identity, read_key,
     record_of, write_key,
 };
+pub(crate) use presence::FolderPresence;
 pub use tunnel::TunnelFolder;
 
 /// Name of the identity file.
@@ -107,6 +109,7 @@ pub struct DataDir {
     key: NodeKey,
     cluster_key: HeldKey,
     record: Record,
+    presence: FolderPresence,
     _lock: File,
 }
 
@@ -197,14 +200,17 @@ impl DataDir {
             let written = write_record(&path.join(IDENTITY), &key, &record);
             written.or_else(|error| raise_format_in_place(path, older).map_err(|_| error))?;
         }
-        Ok(Self { path: path.into(), key, cluster_key: cluster_key.into(), record, _lock: lock })
+
+        let presence = FolderPresence::of(path)?;
+        Ok(Self { path: path.into(), key, cluster_key: cluster_key.into(), record, presence, _lock: lock })
     }
 
     /// Returns a folder that only names its paths. The simulation keeps the identity itself.
     #[cfg(feature = "sim")]
     pub(crate) fn without_files(path: &Path, key: NodeKey) -> io::Result<Self> {
         let lock = File::open("/dev/null")?;
-        Ok(Self { path: path.into(), key, cluster_key: None.into(), record: Record::default(), _lock: lock })
+        let presence = FolderPresence::simulated(path);
+        Ok(Self { path: path.into(), key, cluster_key: None.into(), record: Record::default(), presence, _lock: lock })
     }
 
     /// Creates the key pair of a node without a cluster. The identity is written first, because [`DataDir::open`]
@@ -214,6 +220,11 @@ impl DataDir {
         write_record(&path.join(IDENTITY), &key, record)?;
         write_key(path, &pkcs8)?;
         Ok(key)
+    }
+
+    /// Returns a check for the loss of the folder, which needs no lock.
+    pub(crate) fn presence(&self) -> &FolderPresence {
+        &self.presence
     }
 
     /// Returns the membership of this daemon; `None` outside a cluster.
@@ -507,6 +518,7 @@ impl DataDir {
 
     /// Replaces the record on disk, and then in memory.
     fn write(&mut self, record: Record) -> Result<(), DataDirError> {
+        self.presence.check()?;
         write_record(&self.path.join(IDENTITY), &self.key, &record)?;
         self.record = record;
         Ok(())

@@ -220,6 +220,7 @@ fn end_process(reason: &str) {
 
 /// Locks the data folder. The lock allows only one change of the membership at a time.
 async fn lock_data_dir(daemon: &Daemon) -> Result<MutexGuard<'_, DataDir>, DaemonError> {
+    daemon.check_folder()?;
     timeout(FOLDER_TIMEOUT, daemon.data.lock()).await.map_err(|_| {
         let message = "another init, join, leave, restore, recovery or role change is in progress on this node";
         DaemonError::new(ErrorKind::Busy, message, "wait for its end; pontoon status shows the result")

@@ -53,6 +53,8 @@ async fn change(daemon: &Arc<Daemon>, member: &Arc<Member>, role: NextRole) -> R
     // The previous holder of the lock may have taken the node out of its cluster: check the membership again.
     let Some(mut data) = daemon.stop.run_until_cancelled(daemon.data.lock()).await else { return Ok(()) };
     let Some(before) = data.membership().filter(|before| before.node == member.node()) else { return Ok(()) };
+    member.check_folder()?;
+
     let membership = match role {
         NextRole::Member => Membership { observer: false, ..before },
         NextRole::Observer { raft_id } => Membership { observer: true, raft_id, ..before },

@@ -457,8 +457,10 @@ impl<'a> HostTable<'a> {
 
         // The thread also publishes the table, so that a cancelled request cannot leave the memory behind the disk.
         let containers = self.member.containers.clone();
+        let has_folder = self.member.check_folder();
         let write = spawn_blocking(move || -> Result<(), DaemonError> {
-            let written = file.write(old.as_deref(), &new, &roles).map_err(|error| file.error("write", &error));
+            let written = has_folder
+                .and_then(|()| file.write(old.as_deref(), &new, &roles).map_err(|error| file.error("write", &error)));
             if written.is_err() && unwritten == Unwritten::Discard {
                 return written.map(drop);
             }

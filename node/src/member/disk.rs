@@ -1,4 +1,5 @@
-//! Refusals on a full disk. They come before the first effect of a command, so that a failed command changes nothing.
+//! Refusals on a full disk, and after the loss of the data folder. They come before the first effect of a command, so that
+//! a failed command changes nothing.
 
 use nix::sys::statvfs::statvfs;
 use pontoon_store::model::admin::Origin;
@@ -7,8 +8,24 @@ use pontoon_store::{DiskLevel, DiskSpace};
 
 use super::Member;
 use crate::error::{DaemonError, ErrorKind};
+use crate::identity::DataDirError;
+
+/// Advice after the loss of the data folder. The steps depend on the other nodes, so the status has them.
+const LOST_FOLDER_HINT: &str = "leave pontoond running, because its memory may have the only copy of the state, and follow \
+                                the advice of pontoon status; containers keep their network";
 
 impl Member {
+    /// Returns an error if the next start would not find a write, because the data folder or its log is gone.
+    pub(crate) fn check_folder(&self) -> Result<(), DaemonError> {
+        let gone = match self.folder.check() {
+            Err(gone) => gone,
+            Ok(()) if self.store.has_lost_log() => DataDirError::Gone { path: self.config.data_dir.clone() },
+            Ok(()) => return Ok(()),
+        };
+
+        Err(DaemonError::new(ErrorKind::DataDir, format!("{gone}, so this node rejects changes"), LOST_FOLDER_HINT))
+    }
+
     /// Returns the free space if the disk is too full for entries. An observer keeps the entries in memory.
     pub(crate) fn full_disk(&self) -> Option<DiskSpace> {
         let known = self.store.disk_space();
@@ -42,6 +59,8 @@ impl Member {
 
     /// Refuses the write of a user who would get an error after the write has taken effect.
     pub(super) fn check_write(&self, command: &Command, origin: Option<&Origin>) -> Result<(), DaemonError> {
+        self.check_folder()?;
+
         // The store confirms these commands without their entries.
         if matches!(command, Command::MoveNode(_) | Command::RemoveNode { .. }) {
             return Ok(());

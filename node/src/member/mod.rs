@@ -43,7 +43,7 @@ pub use self::endpoints::{attach, journal};
 use self::feature::{Feature, Features};
 use crate::config::Config;
 use crate::error::DaemonError;
-use crate::identity::Membership;
+use crate::identity::{FolderPresence, Membership};
 use crate::kernel::{DirectKernel, HostKernel};
 use crate::reconcile::Reconciler;
 
@@ -77,6 +77,7 @@ pub struct Member {
     pub(crate) events: ThreadSafe<Arc<events::Events>>,
     pub(crate) peers: ThreadSafe<Arc<peers::Peers>>,
     pub(crate) config: ThreadSafe<Config>,
+    folder: FolderPresence,
     /// Access to the other nodes.
     pub(crate) slot: ThreadSafe<StoreSlot>,
     pub(crate) features: ThreadSafe<Features>,
@@ -123,6 +124,7 @@ impl CarriedState {
 /// The parts of the daemon that a member uses.
 pub(crate) struct Host {
     pub(crate) config: Config,
+    pub(crate) folder: FolderPresence,
     pub(crate) slot: StoreSlot,
     pub(crate) features: Features,
     pub(crate) direct_kernel: Arc<dyn DirectKernel>,
@@ -182,6 +184,7 @@ impl Member {
             events: ThreadSafe::new(carried.events),
             peers: ThreadSafe::new(peers),
             config: ThreadSafe::new(host.config),
+            folder: host.folder,
             slot: ThreadSafe::new(host.slot),
             features: ThreadSafe::new(host.features),
             direct_kernel: ThreadSafe::new(host.direct_kernel),

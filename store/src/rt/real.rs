@@ -94,6 +94,20 @@ pub mod fs {
         Ok(format!("{} {}.{:09} {born}", found.ino(), found.ctime(), found.ctime_nsec()))
     }
 
+    /// Returns whether a path still leads to an open file. A write to a deleted or moved file succeeds all the same.
+    ///
+    /// # Errors
+    ///
+    /// The file or the path cannot be examined.
+    pub fn is_at(file: &File, path: &Path) -> io::Result<bool> {
+        let open = file.metadata()?;
+        match metadata(path) {
+            Ok(found) => Ok(found.dev() == open.dev() && found.ino() == open.ino()),
+            Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     /// Allocates blocks, so that appending does not change the file's size and a full disk is noticed early.
     ///
     /// # Errors

@@ -450,6 +450,11 @@ impl Store {
         self.jobs.stall.is_commit_stalled()
     }
 
+    /// Returns whether Raft has stopped because the log was deleted, moved or replaced. The state stays in memory.
+    pub fn has_lost_log(&self) -> bool {
+        self.jobs.local.consensus().is_some_and(|consensus| consensus.wal.is_gone())
+    }
+
     /// Returns the free space on the disk of the data folder.
     pub fn disk_space(&self) -> DiskSpace {
         self.jobs.disk.space().get()

@@ -262,6 +262,31 @@ impl Reach<'_> {
         format!("bring back {names}; if {names} {verb} lost for good, {recovery}")
     }
 
+    /// Returns the fix for this node after the loss of its data folder. The node does not count for a majority any more.
+    pub fn lost_folder_fix(&self) -> String {
+        let ClusterView { state, me, voters, .. } = self.place;
+        let others = || state.nodes.values().filter(|node| node.id != me);
+        let restart = "stop pontoond, empty the folder, start pontoond";
+
+        let steps = if others().filter(|node| voters.contains(&node.raft_id)).count() >= voters::quorum(voters.len()) {
+            let name = state.nodes.get(&me).map_or("NODE", |node| &node.name);
+            let join = ShellCommand::new("pontoon join TOKEN").option("--replace", name);
+            format!("{restart}, and run {join} with a token of pontoon token create on another node")
+        } else {
+            let next = match others().find(|node| self.members.contains(&node.raft_id)) {
+                Some(node) => format!("run pontoon recover on {}, join the new cluster", node.name),
+                None => "run pontoon restore FILE".to_owned(),
+            };
+            format!(
+                "first run pontoon backup --stale FILE, with a file outside the folder; then {restart}, {next}, and \
+                 create the containers of this host again"
+            )
+        };
+        format!(
+            "if the folder was only moved, stop pontoond, put the folder back, and start pontoond; otherwise {steps}"
+        )
+    }
+
     /// Returns the command for a lost majority. Only one survivor may recover: two recoveries give two clusters.
     fn recovery(&self) -> String {
         let ClusterView { state, older, .. } = self.place;

@@ -78,6 +78,7 @@ impl HostTable<'_> {
     /// Returns an error if a full disk would stop an attach or a detach after its first effect. The table has its space in
     /// advance, but that does not help on a file system that copies on write.
     pub(crate) async fn check_writable(self) -> Result<(), DaemonError> {
+        self.member.check_folder()?;
         self.member.check_takes_entries()?;
         if self.member.store.disk_space().level == DiskLevel::Ample {
             return Ok(());

@@ -225,11 +225,20 @@ impl TableFile {
 
         // After a failed write, `self.open` stays empty.
         let Some(open) = self.open.take().filter(fits) else { return self.begin_generation(table) };
+        if !self.is_in_place(&open)? {
+            return self.begin_generation(table);
+        }
+
         open.file.write_all_at(&bytes, open.used)?;
         open.file.sync_data()?;
 
         self.open = Some(OpenFile { used: open.used + bytes.len() as u64, ..open });
         Ok(())
+    }
+
+    /// Returns whether [`Self::read`] would find a frame in the open file. Somebody may have deleted or replaced the files.
+    fn is_in_place(&self, open: &OpenFile) -> io::Result<bool> {
+        Ok(fs::is_at(&open.file, &self.path(self.generation))? && fs::exists(self.path(self.generation + 1))?)
     }
 
     /// Writes the whole table to the other file. The present file stays valid until the new first frame is complete.
@@ -396,6 +405,21 @@ mod tests {
     }
 
     #[test]
+    fn a_write_creates_deleted_files_again() {
+        let folder = tempfile::tempdir().unwrap();
+        let mut file = files(&folder);
+        file.write(None, &table(0), &Arc::default()).unwrap();
+
+        fs::remove_dir_all(&file.folder).unwrap();
+        file.write(Some(&table(0)), &table(1), &Arc::default()).unwrap();
+        assert_eq!(files(&folder).read().unwrap(), Some(table(1)));
+
+        fs::remove_file(file.path(file.generation + 1)).unwrap();
+        file.write(Some(&table(1)), &table(2), &Arc::default()).unwrap();
+        assert_eq!(files(&folder).read().unwrap(), Some(table(2)));
+    }
+
+    #[test]
     fn the_rows_of_networks_wait_for_the_table_and_outlast_its_generations() {
         let with_pools = |subnets: &[&str]| {
             let view = &pontoon_rules::fixtures::small_state();
@@ -462,7 +486,8 @@ mod tests {
         assert!(!file.write(Some(&table(0)), &table(0), &roles("second")).unwrap());
         assert_eq!(on_disk(), Some(roles("second")));
 
-        file.open.as_mut().unwrap().file = File::open("/dev/null").unwrap();
+        let read_only = File::open(file.path(file.generation)).unwrap();
+        file.open.as_mut().unwrap().file = read_only;
         let error = file.write(Some(&table(0)), &table(0), &roles("third")).unwrap_err();
         assert_eq!(error.raw_os_error(), Some(libc::EBADF));
 

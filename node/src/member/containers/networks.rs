@@ -44,7 +44,8 @@ impl HostTable<'_> {
 
         // The thread also publishes the rows, so that a cancelled request cannot leave the memory behind the disk.
         let containers = self.member.containers.clone();
-        let table = self.get();
+        // A write must not create a lost data folder again.
+        let table = self.get().filter(|_| self.member.check_folder().is_ok());
         let write = spawn_blocking(move || {
             if let Err(error) = file.write_networks(table.as_deref(), Arc::new(new)) {
                 warn!("{}", file.error("write", &error));

@@ -3,7 +3,8 @@
 //! One thread writes. The thread takes all queued writes, writes them with one call, and calls `fdatasync` once. Only
 //! then does the thread report the writes as done, in order. Votes and entries share the queue, because Raft is not
 //! safe if they are reordered. A failed write or sync is fatal and never retried: the contents of the pages are unknown
-//! after a failure.
+//! after a failure. A log whose file was deleted, moved or replaced also takes no further write, which stops Raft, but
+//! not the process.
 //!
 //! The log does not interpret its contents; `raft/log_store.rs` does. [`mod@format`] describes the bytes, [`recover`]
 //! the rules for opening a log.
@@ -19,7 +20,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use bytes::Bytes;
 use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
@@ -110,6 +111,8 @@ struct Counters {
     entries: AtomicU64,
     /// Duration of the syncs, in seconds.
     sync_seconds: Histogram,
+    /// True after [`WalError::Gone`].
+    is_gone: AtomicBool,
 }
 
 impl Default for Counters {
@@ -117,7 +120,8 @@ impl Default for Counters {
         let count = AtomicU64::default;
         // Buckets from 100 µs (faster than most disks) to 3.3 s (longer than an election).
         let sync_seconds = Histogram::new(exponential_buckets(0.0001, 2.0, 16));
-        Self { groups: count(), syncs: count(), segments: count(), entries: count(), sync_seconds }
+        let is_gone = AtomicBool::new(false);
+        Self { groups: count(), syncs: count(), segments: count(), entries: count(), sync_seconds, is_gone }
     }
 }
 
@@ -210,6 +214,11 @@ impl Wal {
         }
     }
 
+    /// Returns whether a write has found the log's file deleted, moved or replaced.
+    pub(crate) fn is_gone(&self) -> bool {
+        self.counters.is_gone.load(Ordering::Relaxed)
+    }
+
     /// Returns the histogram of `fdatasync` durations, in seconds. The histogram keeps counting.
     pub(crate) fn sync_seconds(&self) -> Histogram {
         self.counters.sync_seconds.clone()
@@ -258,6 +267,12 @@ pub(crate) enum WalError {
         /// Cause.
         #[source]
         source: io::Error,
+    },
+    /// The open segment is no longer at its path.
+    #[error("{} was deleted, moved or replaced", path.display())]
+    Gone {
+        /// Segment.
+        path: PathBuf,
     },
     /// The log belongs to another cluster or another member.
     #[error(

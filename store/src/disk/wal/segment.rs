@@ -59,6 +59,12 @@ impl Segment {
         Ok(Self { file, path, number })
     }
 
+    /// Returns an error if the next start would not find this file.
+    pub(super) fn check_in_place(&self) -> Result<(), WalError> {
+        let found = fs::is_at(&self.file, &self.path).map_err(|source| WalError::io("examine", &self.path, source))?;
+        if found { Ok(()) } else { Err(WalError::Gone { path: self.path.clone() }) }
+    }
+
     pub(super) fn write(&self, data: &[u8], offset: u64) -> Result<(), WalError> {
         self.file.write_all_at(data, offset).map_err(|source| WalError::io("write", &self.path, source))
     }

@@ -368,8 +368,8 @@ fn a_write_that_fails_is_fatal() {
     };
     let (wal, _) = Wal::open(options(dir.path(), 4096), fatal).unwrap();
     write(&wal, vec![entry(1)]);
-    // The next segment cannot be created: the folder is gone.
-    fs::remove_dir_all(dir.path()).unwrap();
+    // The next segment cannot be created: a folder has its temporary name.
+    fs::create_dir(super::segment::path_of(dir.path(), 2).with_extension("tmp")).unwrap();
     let big = Write::Entry(2, Bytes::from(vec![0; 8192]));
     for one in [big, entry(3)] {
         let (sender, receiver) = mpsc::channel();
@@ -377,6 +377,26 @@ fn a_write_that_fails_is_fatal() {
         assert!(receiver.recv().unwrap().is_err());
     }
     assert_eq!(messages.lock().len(), 1, "told once, and not tried again");
+}
+
+#[test]
+fn a_log_that_was_replaced_confirms_no_write_and_is_not_fatal() {
+    let dir = TempDir::new().unwrap();
+    let (wal, _) = open(dir.path());
+    write(&wal, vec![entry(1)]);
+
+    let segment = segments(dir.path())[0].clone();
+    let copy = segment.with_extension("copy");
+    fs::copy(&segment, &copy).unwrap();
+    fs::rename(&copy, &segment).unwrap();
+
+    for one in [vote(2), entry(2)] {
+        let (sender, receiver) = mpsc::channel();
+        wal.submit(vec![one], Some(Box::new(move |result| sender.send(result).unwrap())));
+        let error = receiver.recv().unwrap().unwrap_err();
+        assert!(error.to_string().contains("deleted, moved or replaced"), "{error}");
+    }
+    assert!(wal.is_gone());
 }
 
 proptest! {

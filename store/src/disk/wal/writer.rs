@@ -105,7 +105,12 @@ impl Writer {
             backlog.remove(bytes);
             if let Err(error) = written {
                 let message = crate::error_chain(&error);
-                fatal(&message);
+                if matches!(error, WalError::Gone { .. }) {
+                    // The process must stay: its memory may have the only copy of the state.
+                    self.counters.is_gone.store(true, Ordering::Relaxed);
+                } else {
+                    fatal(&message);
+                }
                 fail_all(group, requests, &message).await;
                 return;
             }
@@ -116,6 +121,7 @@ impl Writer {
     }
 
     fn write_group(&mut self, group: &[Request], bytes: u64) -> Result<(), WalError> {
+        self.segment.check_in_place()?;
         if self.end + bytes > self.options.segment_bytes && bytes > 0 {
             self.begin_segment(bytes)?;
         }

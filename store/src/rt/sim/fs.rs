@@ -55,6 +55,15 @@ pub fn file_identity(path: &Path) -> io::Result<String> {
     Ok(file.to_string())
 }
 
+/// Returns whether a path still leads to an open file: always, because the simulation removes no open file.
+///
+/// # Errors
+///
+/// The host is off.
+pub fn is_at(_: &File, _: &Path) -> io::Result<bool> {
+    here().map(|_| true)
+}
+
 /// Creates a folder and its parents. Folders are durable at once.
 ///
 /// # Errors
