@@ -1,4 +1,4 @@
-//! Checks that the current programs have the recorded interfaces of all earlier releases. These tests need no root.
+//! Checks that the current programs have the recorded interfaces of the last release. These tests need no root.
 //! `scenarios/compat.rs` checks the interfaces of running daemons, and records new releases.
 
 #[path = "compat/programs.rs"]

@@ -6,7 +6,7 @@ use prost_types::{DescriptorProto, EnumDescriptorProto, FileDescriptorProto};
 use super::record::Facts;
 
 /// Files of the public API. The scenarios in `upgrade.rs` cover the messages between daemons and on disk.
-pub(crate) const PUBLIC: [&str; 12] = [
+pub(crate) const PUBLIC: [&str; 14] = [
     "pontoon/v1/services.proto",
     "pontoon/v1/admin.proto",
     "pontoon/v1/objects.proto",
@@ -19,6 +19,8 @@ pub(crate) const PUBLIC: [&str; 12] = [
     "pontoon/v1/takeover.proto",
     "pontoon/v1/single.proto",
     "pontoon/v1/warnings.proto",
+    "pontoon/v1/runtime.proto",
+    "pontoon/v1/containers.proto",
 ];
 
 /// Returns the facts of the public files among `files`.

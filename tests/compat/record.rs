@@ -38,7 +38,8 @@ pub(crate) fn check(interfaces: &[Interface]) -> Result<()> {
         ensure!(restored.is_none(), "{restored:?} holds again: remove the line from tests/compat/lost.txt");
     }
     problems.sort();
-    let remedy = "restore them, and keep an old name as a visible alias (docs/api.md#stability)";
+    let remedy = "restore them; or, if users gain from the break, give the changelog an upgrade step, and list the facts in \
+                  tests/compat/lost.txt (docs/api.md#stability)";
     ensure!(problems.is_empty(), "these recorded facts no longer hold; {remedy}:\n{}", problems.join("\n"));
     Ok(())
 }

@@ -84,9 +84,9 @@ impl Daemon {
         Self::serve(Routes::new(reflection.build_v1().unwrap()))
     }
 
-    /// Starts a daemon that describes the API of a release in `tests/compat`, and that reports `version`.
+    /// Starts a daemon that describes the API of an earlier release, and that reports `version`.
     pub(crate) fn released(commit: &str, version: &str) -> Self {
-        let daemon = Self::serve(Routes::new(ServerReflectionServer::new(released::RecordedApi::read(commit))));
+        let daemon = Self::serve(Routes::new(ServerReflectionServer::new(released::ReleasedApi::of(commit))));
         *daemon.seen.status.lock().unwrap() = vec![StatusResponse { version: version.into(), ..Default::default() }];
         daemon
     }

@@ -1,6 +1,4 @@
-//! Reflection of an earlier release, from the release's record in `tests/compat`.
-
-use std::fs;
+//! Reflection of an earlier release.
 
 use tonic::{Request, Response, Status, Streaming};
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
@@ -10,25 +8,73 @@ use tonic_reflection::pb::v1::{FileDescriptorResponse, ServerReflectionRequest, 
 
 use super::Answer;
 
-/// Full names of the methods, fields and values of a release.
-pub(super) struct RecordedApi(Vec<String>);
+/// Commits of the releases, oldest first. Each has the symbols that the command asks for, and that the next release added.
+const ADDED_AFTER: [(&str, &[&str]); 4] = [
+    (
+        "089c671",
+        &[
+            "ConfigureRequest.encryption",
+            "ConfigureRequest.fast_path",
+            "ConfigureRequest.rotate_keys_days",
+            "CreateNetworkRequest.encrypted",
+            "CreateNetworkRequest.no_ipv4",
+            "JoinRequest.behind_nat",
+        ],
+    ),
+    (
+        "c5b1424",
+        &[
+            "AttachRequest.labels",
+            "ClusterService.ConfigurePools",
+            "ClusterService.Reset",
+            "CreateNetworkRequest.description",
+            "CreateNetworkRequest.mtu_auto",
+            "CreateNetworkRequest.multicast",
+            "ObjectKind.OBJECT_KIND_HOST_LINK",
+            "ObjectKind.OBJECT_KIND_MOVABLE_ADDRESS",
+            "ObjectKind.OBJECT_KIND_POLICY_RULE",
+            "ObjectKind.OBJECT_KIND_VIRTUAL_SERVICE",
+            "ObjectKind.OBJECT_KIND_WORKLOAD",
+            "PolicyService",
+        ],
+    ),
+    (
+        "7469cc8",
+        &[
+            "ConfigureNetworkRequest.discover",
+            "CreateNetworkRequest.discover",
+            "ObjectKind.OBJECT_KIND_BLOCK",
+            "ObjectKind.OBJECT_KIND_LISTING",
+        ],
+    ),
+    (
+        "2dace9c0",
+        &[
+            "ContainerService",
+            "InspectNetworkResponse.one_interface",
+            "ListDropsResponse.suggested_labels",
+            "Node.reaches_all",
+            "PolicyService.SetEgressMode",
+        ],
+    ),
+];
 
-impl RecordedApi {
-    pub(super) fn read(commit: &str) -> Self {
-        let path = format!("{}/../tests/compat/{commit}/proto.txt", env!("CARGO_MANIFEST_DIR"));
-        let facts = fs::read_to_string(path).unwrap();
-        // The facts begin with `rpc SERVICE/METHOD(`, `field NAME ` or `enum NAME `.
-        Self(facts.lines().map(|fact| fact.split([' ', '(']).nth(1).unwrap().replace('/', ".")).collect())
+/// API of a release, as the symbols that the release lacks.
+pub(super) struct ReleasedApi(Vec<&'static str>);
+
+impl ReleasedApi {
+    pub(super) fn of(commit: &str) -> Self {
+        let release = ADDED_AFTER.iter().position(|(known, _)| *known == commit).unwrap();
+        Self(ADDED_AFTER[release..].iter().flat_map(|(_, symbols)| *symbols).copied().collect())
     }
 
     fn has(&self, symbol: &str) -> bool {
-        let members = format!("{symbol}.");
-        self.0.iter().any(|name| name == symbol || name.starts_with(&members))
+        symbol.strip_prefix("pontoon.v1.").is_some_and(|name| !self.0.contains(&name))
     }
 }
 
 #[tonic::async_trait]
-impl ServerReflection for RecordedApi {
+impl ServerReflection for ReleasedApi {
     type ServerReflectionInfoStream = tokio_stream::Once<Result<ServerReflectionResponse, Status>>;
 
     async fn server_reflection_info(
