@@ -315,7 +315,7 @@ pub(crate) enum Command {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum UpgradeCommand {
-    /// Show the version of every node, any obstacles, and the next node to upgrade
+    /// Show the version of every node, the next node to upgrade, and the containers that need an upgrade step
     Check,
 }
 

@@ -1,8 +1,8 @@
-//! `pontoon init`, `join`, `leave`, `upgrade` and `cluster`.
+//! `pontoon init`, `join`, `leave` and `cluster`.
 
 use pontoon_proto::v1::{
-    ConfigurePoolsRequest, ConfigureRequest, ConfigureResponse, InitRequest, JoinRequest, LeaveRequest,
-    ListNodesRequest, LockRequest, ResetRequest, RotateAuthorityRequest, StatusRequest, UnlockRequest,
+    ConfigurePoolsRequest, ConfigureRequest, ConfigureResponse, InitRequest, JoinRequest, LeaveRequest, LockRequest,
+    ResetRequest, RotateAuthorityRequest, UnlockRequest,
 };
 use pontoon_proto::{JoinToken, UnlockKey};
 use serde::Serialize;
@@ -115,25 +115,6 @@ pub(super) async fn leave(args: &LeaveArgs, session: &Session, output: &Output) 
     let answer = session.call(Kind::WORK, "leaving the cluster", session.cluster().leave(request)).await?;
     output.warnings(&answer.warnings);
     output.message(&answer, || "This node has left its cluster.\n".to_owned())
-}
-
-/// Prints the state of a rolling upgrade. Returns an error if no node should be stopped now.
-pub(super) async fn check_upgrade(session: &Session, output: &Output) -> Result<(), Failure> {
-    let answer = session.call(Kind::READ, "reading the status", session.cluster().status(StatusRequest {})).await?;
-    let listed =
-        session.call(Kind::READ, "asking the leader", session.nodes().list_nodes(ListNodesRequest::default())).await;
-    let fresh = listed.ok().and_then(|listed| listed.freshness).unwrap_or_default();
-
-    let outlook = render::upgrade::outlook(&answer, &fresh);
-    output.message(&answer, || render::upgrade::text(&answer, &outlook))?;
-
-    match outlook.in_the_way.as_slice() {
-        [] => Ok(()),
-        reasons => {
-            let hint = "solve this problem first; pontoon status and pontoon doctor show details";
-            Err(Failure::local("NOT_NOW", format!("do not stop a node now: {}", reasons.join("; ")), hint))
-        }
-    }
 }
 
 async fn rotate_authority(session: &Session, output: &Output) -> Result<(), Failure> {

@@ -23,6 +23,7 @@ mod status;
 mod support;
 mod takeover;
 mod token;
+mod upgrade;
 mod watch;
 mod why;
 
@@ -53,7 +54,7 @@ pub(crate) async fn run(command: &Command, session: &Session, output: &Output) -
         Command::Backup(args) => backup::backup(args, session, output).await,
         Command::Restore(args) => backup::restore(args, session, output).await,
         Command::Recover(args) => backup::recover(args, session, output).await,
-        Command::Upgrade(UpgradeCommand::Check) => cluster::check_upgrade(session, output).await,
+        Command::Upgrade(UpgradeCommand::Check) => upgrade::check(session, output).await,
         Command::Ps(args) => ps::run(args, session, output).await,
         Command::Choose { container } => choose::run(container, session, output).await,
         Command::Connections(args) => connections::run(args, session, output).await,

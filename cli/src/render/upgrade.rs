@@ -1,5 +1,7 @@
 //! `pontoon upgrade check`.
 
+pub(crate) mod steps;
+
 use pontoon_proto::v1::{Freshness, Member, Node, NodeState, StatusResponse};
 
 use super::{name, or_none, table};
@@ -26,7 +28,12 @@ fn place(member: &Member) -> u8 {
 }
 
 fn version(node: &Node) -> Vec<u64> {
-    node.version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
+    numbers(&node.version)
+}
+
+/// Returns the leading numbers of a version.
+fn numbers(version: &str) -> Vec<u64> {
+    version.split(['.', '-', '+']).map_while(|part| part.parse().ok()).collect()
 }
 
 /// Returns the state of the upgrade. `read` tells whether a majority of the voters answers.
