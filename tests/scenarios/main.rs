@@ -69,6 +69,7 @@ mod support;
 mod tokens;
 mod tunnels;
 mod upgrade;
+mod upgrade_steps;
 mod verdict;
 mod voters;
 mod watch;
