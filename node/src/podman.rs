@@ -26,13 +26,16 @@ mod watcher;
 use std::path::Path;
 use std::sync::Arc;
 
-use pontoon_rules::containers::volumes;
+use pontoon_rules::containers::{projects, volumes};
+use pontoon_rules::engine::podman::files::check_compared;
 use pontoon_store::model::container::Health;
+use pontoon_store::model::object::{Endpoint, Labels, Network};
 
 pub(crate) use self::creation::create_network;
 pub(crate) use self::set_up::PodmanSetUp;
 pub(crate) use self::settings::configured_servers;
 use crate::daemon::Daemon;
+use crate::error::DaemonError;
 use crate::member::Member;
 use crate::periodic::repeat;
 use crate::runtime::search::wait_for_files;
@@ -78,6 +81,20 @@ pub(crate) async fn describe(member: &Member, id: &str, name: &str) -> Described
 
     // Each new row gets an inspection, and also a failed inspection ends this state.
     Described { record, health: Some(Health::Starting), ..Described::default() }
+}
+
+/// Refuses the first start of a container of Compose on a network that may not be the one of its file.
+pub(crate) fn check_project(member: &Member, network: &Network, id: &str, labels: &Labels) -> Result<(), DaemonError> {
+    let is_own = |old: &Endpoint| old.network == network.id && old.container_id.as_deref() == Some(id);
+    let has_run = || member.table().current().runtime_rows().any(|row| is_own(&row.endpoint));
+    if !projects::is_of_project(labels, network) || has_run() {
+        return Ok(());
+    }
+
+    if let Some(file) = files::written_by_daemon(&network.name) {
+        check_compared(&file, labels)?;
+    }
+    Ok(projects::check_folder(&member.view(), member.node(), network, labels)?)
 }
 
 /// Keeps podman's networks and the rows of its containers up to date, until the member is stopped.

@@ -12,6 +12,7 @@
 //! - [`workloads`]: labels in the cluster's state
 //! - [`single`]: the one container among rivals that serves
 //! - [`volumes`]: the mounts of a container that can have data
+//! - [`projects`]: the Compose projects that may use a network
 //! - [`candidates`]: the containers that a selector finds, and their states
 //! - [`published`]: the ports that a container asks for, and those that it has lost
 //! - [`former`]: the former addresses, and the containers to which they lead
@@ -30,6 +31,7 @@ pub(crate) mod generated;
 pub mod ineffective;
 pub mod inventory;
 pub mod labels;
+pub mod projects;
 #[doc(hidden)]
 pub mod published;
 pub mod runtime;

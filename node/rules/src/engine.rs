@@ -48,8 +48,7 @@ pub use health::has_lost_health;
 pub use leaving::{leaving, left_behind};
 pub use recreation::{Creation, DISCOVER_OPTION, original_prefixes};
 pub use removal::{
-    Removal, absence, has_containers_of, is_named_by_container, is_of_compose, is_of_older_compose, removal_command,
-    survives_prune,
+    Removal, absence, has_containers_of, is_named_by_container, is_of_compose, removal_command, survives_prune,
 };
 pub use requests::{Chosen, chosen, is_cooling, is_left_over, is_unused, may_have_again, waits_for_name};
 pub use requests::{is_idle, is_kept_elsewhere, kept_address, name_decides};

@@ -162,6 +162,9 @@ async fn start(
 
     check_labels(&member.replica(), &name, &own_labels(&request.labels))?;
     described.record.add_labels(request.labels);
+    if runtime == Runtime::Podman {
+        podman::check_project(member, &network, &id, &described.record.labels)?;
+    }
     if runtime == Runtime::Cni {
         cni::add_servers(member, &id, network.id, &mut described.record, name_servers);
     }

@@ -5,12 +5,11 @@ use pontoon_proto::v1;
 use pontoon_rules::cluster::hosts::Outage;
 use pontoon_rules::cluster::notice::Notice;
 use pontoon_rules::containers::ineffective::idle_label_notices;
-use pontoon_rules::containers::takeover;
+use pontoon_rules::containers::{projects, takeover};
 use pontoon_rules::diagnosis::doctor::{narrow_paths, overflow};
 use pontoon_rules::diagnosis::verdict::Reach;
 use pontoon_rules::diagnosis::warnings::{Code, Warning};
 use pontoon_rules::engine::named_networks;
-use pontoon_rules::engine::networks::NetworkContext;
 use pontoon_store::model::id::NodeId;
 use pontoon_store::model::object::{Node, NodeState};
 use pontoon_store::model::state::State;
@@ -78,6 +77,7 @@ pub(super) fn of_cluster(
 
     warnings.extend(of_features(member, reach, Concern::Cluster));
     warnings.extend(coded(Code::IdleLabel, idle_label_notices(state)));
+    warnings.extend(coded(Code::SharedProject, projects::notices(state)));
     warnings
 }
 
@@ -160,10 +160,7 @@ fn of_member_tasks(daemon: &Daemon, member: &Member, state: &State) -> Vec<Warni
 /// Returns the warnings about the networks of this host's engine.
 fn of_engine_networks(member: &Member, state: &State) -> Vec<Warning> {
     let networks = member.table().network_rows();
-    let context = NetworkContext { view: state, me: member.node(), now: wall_clock() };
-
-    let refused = networks.refusals(state).map(|refusal| Code::NetworkRefused.with(&refusal.message, &refusal.hint));
-    refused.chain(coded(Code::NetworkMissing, networks.vacancy_notices(context))).collect()
+    networks.refusals(state).map(|refusal| Code::NetworkRefused.with(&refusal.message, &refusal.hint)).collect()
 }
 
 /// Returns the warnings from this node's tests of the other hosts.

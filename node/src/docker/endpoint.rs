@@ -129,7 +129,7 @@ pub(super) async fn join(
     })?;
 
     if member.table().exists() {
-        Joining { daemon, member: &member, endpoint: &endpoint, request: &request, caller }.identify().await;
+        Joining { daemon, member: &member, endpoint: &endpoint, request: &request, caller }.identify().await?;
     }
     // The features get the endpoint with the names of its container.
     let endpoint = known_endpoint(&member, &request)?.unwrap_or(endpoint);

@@ -24,10 +24,12 @@ use super::api::{Api, ApiError};
 use super::driver::connected_socket;
 use super::engine::{encoded, own_labels, read_image_labels};
 use super::listed::{self, aliases_of};
+use super::projects::ProjectGuard;
 use super::stored::StoredConfig;
 use super::wire::{EndpointRef, none_is_empty};
 use super::{mounts, stored};
 use crate::daemon::Daemon;
+use crate::error::DaemonError;
 use crate::member::Member;
 
 /// Maximum time for all requests to the engine. A handler has 9 s, and the other hosts need a part of them.
@@ -77,14 +79,23 @@ pub(super) struct Joining<'a> {
 
 impl Joining<'_> {
     /// Writes the container into the table. After a failure, the next scan of the engine does so.
-    pub(super) async fn identify(&self) {
+    ///
+    /// # Errors
+    ///
+    /// The container may not use the network. The table then has no name of the container.
+    pub(super) async fn identify(&self) -> Result<(), DaemonError> {
         // At a boot, the sync loop has no connection yet.
         if let Some(process) = self.caller {
             stored::StoredEngine::publish(&self.daemon.engine, process);
         }
 
         let recorded = match timeout(SEARCH_TIMEOUT, self.find()).await {
-            Ok(Ok(Some(container))) => self.write(container).await,
+            Ok(Ok(Some(container))) => {
+                let Self { daemon, member, endpoint, .. } = *self;
+                let guard = ProjectGuard { daemon, member, network: endpoint.network, name: &container.name };
+                guard.check(&container.labels.effective).await?;
+                self.write(container).await
+            }
             Ok(Ok(None)) => Err("the engine has no usable name".to_owned()),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err("the engine has not answered in time".to_owned()),
@@ -93,6 +104,7 @@ impl Joining<'_> {
         if let Err(why) = recorded {
             warn!(endpoint = %self.endpoint.id, why, "a container gets its names and rights only after its start");
         }
+        Ok(())
     }
 
     async fn write(&self, container: RunningContainer) -> Result<(), String> {

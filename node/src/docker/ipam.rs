@@ -24,6 +24,7 @@ use pontoon_store::rt::{spawn_blocking, timeout};
 use serde_json::{Value, json};
 
 use super::driver::{check_cluster, parse_address, parse_cidr};
+use super::projects::ProjectGuard;
 use super::wire::{PoolAddress, ReleasePool, RequestPool};
 use super::{CLUSTER_OPTION, DRIVER, NETWORK_OPTION, UNANSWERED, foreign};
 use crate::daemon::Daemon;
@@ -346,6 +347,9 @@ pub(super) async fn request_address(daemon: &Daemon, request: PoolAddress) -> Re
         (PoolMeaning::Network(network), _) => {
             let name = request.options.get(CONTAINER_NAME).map(String::as_str).filter(|name| is_name(name));
             let family = Family::of(pool.addr());
+            if let Some(name) = name {
+                ProjectGuard { daemon, member: &member, network, name }.check_by_name().await?;
+            }
 
             // The pool may be false. The answer needs the network's real subnet.
             let subnet = subnet_of(&member, network, family).ok_or_else(|| no_pool(pool))?;

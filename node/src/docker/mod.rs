@@ -42,6 +42,7 @@
 //! - `endpoint`, `network`, `ipam`: the calls of the driver
 //! - `clients`: the commands and programs that are connected to the engine; `go_modules` reads their files
 //! - `identity`: names and labels of a container before it runs
+//! - `projects`: refuses a Compose project on a network that may not be the one of its file
 //! - `foreign`: the engine's other networks, which automatic subnets avoid
 //! - `start`: addresses for a container; `starter` finds its name
 //! - `driver`: checks and parsers that the driver's calls share
@@ -53,7 +54,7 @@
 //! - `wire`: messages of the plugin socket
 //!
 //! A handler of the plugin socket never calls the engine, because the engine may hold a lock until the handler
-//! responds. The test for a running prune, the ping of a starting engine, `starter`, `identity` and
+//! responds. The test for a running prune, the ping of a starting engine, `starter`, `identity`, `projects` and
 //! `plugin::releases` are the exceptions, and have short timeouts.
 
 mod activation;
@@ -80,6 +81,7 @@ mod network;
 mod options;
 mod plugin;
 mod ports;
+mod projects;
 pub(crate) mod reconnection;
 pub(crate) mod rejoin;
 mod revive;

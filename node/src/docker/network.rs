@@ -8,7 +8,7 @@ use pontoon_proto::value::keyword;
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkRequest, NewNetwork, PoolSource, is_handle};
 use pontoon_rules::engine::{
-    Creation, Removal, has_containers_of, is_idle, is_of_compose, is_of_older_compose, is_placeholder, is_unused,
+    Creation, Removal, has_containers_of, is_idle, is_named_by_container, is_of_compose, is_placeholder, is_unused,
     original_prefixes, placeholder_of, survives_prune,
 };
 use pontoon_rules::features::preflight::check_encryption;
@@ -430,7 +430,7 @@ async fn remove_copy(
         && member.table().networks(|rows, context| rows.stays_away(context, &network));
 
     if stays_away || is_of_compose(&network) {
-        let may_return = !stays_away && may_return_at_once(daemon, &network, removal);
+        let may_return = !stays_away && may_return_at_once(daemon, member, &network, removal);
         if may_return && is_removal_final(caller, &network, id, removal).await {
             member.table().change_networks(|rows, _| rows.end_absence(id)).await;
             return Ok(Some((network.id, removal)));
@@ -445,12 +445,15 @@ async fn remove_copy(
 }
 
 /// Returns whether the next `up` can still change a network of Compose if the engine gets it back now.
-fn may_return_at_once(daemon: &Daemon, network: &Network, removal: Removal) -> bool {
-    // An older Compose would take the copy, whatever its file says.
-    let awaits_edit = removal == Removal::Named && is_of_older_compose(network);
+fn may_return_at_once(daemon: &Daemon, member: &Member, network: &Network, removal: Removal) -> bool {
+    let observed = daemon.engine.observed.borrow().clone().unwrap_or_default();
+    let is_left = member.table().networks(|rows, context| rows.is_left_to_compose(context, network, &observed.seen));
+
+    // After a `down`, the latest scan can still have the removed containers.
+    let is_needed = removal == Removal::Pruned && is_named_by_container(network, &observed.seen);
 
     // Without a majority, the log cannot learn the new copy, so the driver would not know its next removal.
-    !awaits_edit && !daemon.engine.quorum.is_lost()
+    (!is_left || is_needed) && !daemon.engine.quorum.is_lost()
 }
 
 /// Returns the cause of the current removal. Without an answer of the engine, the cause is no prune.

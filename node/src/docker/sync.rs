@@ -321,6 +321,11 @@ impl Passes<'_> {
 
             let (mut planned, conflicts) = rows.plan_with_conflicts(context, &observed.seen, has_majority);
             rows.hold_back(context, &observed.seen, |network| removal::is_unwanted(member, network), &mut planned);
+
+            // The containers of a rejoining host leave their network, and wait for its replacement.
+            if !member.local_endpoints.is_rejoining.load(Ordering::Relaxed) {
+                rows.leave_to_compose(context, &observed.seen, &mut planned);
+            }
             (planned, conflicts)
         });
         publish_conflicts(member, &conflicts);

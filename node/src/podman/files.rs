@@ -8,9 +8,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use pontoon_rules::diagnosis::warnings::Code;
-use pontoon_rules::engine::podman::files::{
-    NetworkFiles, composed_networks, lack_notices, plan_files, uncompared_notice,
-};
+use pontoon_rules::engine::podman::files::{NetworkFiles, lack_notices, plan_files};
 use pontoon_rules::engine::podman::networks::{PodmanNetwork, option_notices};
 use pontoon_store::model::id::NetworkId;
 use pontoon_store::model::object::Network;
@@ -37,8 +35,6 @@ pub(super) struct FileKeeper<'a> {
     member: &'a Member,
     /// Networks at the latest run.
     networks: Vec<Network>,
-    /// Names of the networks that podman-compose used at the latest run.
-    composed: BTreeSet<String>,
     /// Time of the folder at the latest run.
     modified: Option<SystemTime>,
     /// Networks that have had a file, each with the time at which the file went missing.
@@ -51,16 +47,13 @@ impl Periodic for FileKeeper<'_> {
         self.modified = modified();
         let files = read(Path::new(FOLDER));
         self.networks = self.member.view().networks.values().cloned().collect();
-        self.composed = self.composed();
         self.note_missing(&files);
 
         let absent_for = |network: &Network| self.missing_since.get(&network.id)?.map(|since| since.elapsed());
         let plan = plan_files(&self.networks, &files, absent_for);
         // A file that podman is just writing looks damaged.
         let is_settled = !plan.has_vacancy && plan.remove.is_empty() && plan.warnings.is_empty();
-        let mut doubts = option_notices(&self.member.view(), self.member.node());
-        doubts
-            .extend(self.networks.iter().filter(|network| self.is_uncompared(network, &files)).map(uncompared_notice));
+        let doubts = option_notices(&self.member.view(), self.member.node());
         self.member
             .warnings
             .set_notices(Code::PodmanNetwork, lack_notices(&self.networks, &files).into_iter().chain(doubts));
@@ -91,32 +84,11 @@ impl Periodic for FileKeeper<'_> {
 
 impl<'a> FileKeeper<'a> {
     pub(super) fn new(daemon: &'a Daemon, member: &'a Member) -> Self {
-        Self {
-            daemon,
-            member,
-            networks: Vec::new(),
-            composed: BTreeSet::new(),
-            modified: None,
-            missing_since: BTreeMap::new(),
-        }
+        Self { daemon, member, networks: Vec::new(), modified: None, missing_since: BTreeMap::new() }
     }
 
     fn is_current(&self) -> bool {
-        modified() == self.modified
-            && self.composed() == self.composed
-            && self.member.view().networks.values().eq(&self.networks)
-    }
-
-    fn composed(&self) -> BTreeSet<String> {
-        let table = self.member.table().current();
-        let records = self.member.containers.records.all();
-
-        composed_networks(&self.member.view(), &table, &records)
-    }
-
-    /// Returns whether podman-compose uses a network of its project that it has not created on this host.
-    fn is_uncompared(&self, Network { name, .. }: &Network, files: &NetworkFiles) -> bool {
-        self.composed.contains(name) && files.get(name).into_iter().flatten().any(|file| file.id == own_id(name))
+        modified() == self.modified && self.member.view().networks.values().eq(&self.networks)
     }
 
     fn note_missing(&mut self, files: &NetworkFiles) {
@@ -135,6 +107,11 @@ impl<'a> FileKeeper<'a> {
 /// Returns the names of podman's networks with Pontoon's driver.
 pub(super) fn own_networks() -> BTreeSet<String> {
     read(Path::new(FOLDER)).into_iter().filter_map(|(name, file)| file.and(Some(name))).collect()
+}
+
+/// Returns the file of a network, if the daemon has written it.
+pub(super) fn written_by_daemon(name: &str) -> Option<PodmanNetwork> {
+    read_own(Path::new(FOLDER), name).filter(|file| file.id == own_id(name))
 }
 
 /// Removes all files with Pontoon's driver. Returns the failures.

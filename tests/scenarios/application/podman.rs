@@ -8,8 +8,6 @@ use pontoon_tests::wait_for;
 
 /// Time limit for the cluster to learn of the removed containers.
 const REMOVAL: Duration = Duration::from_secs(10);
-/// Time limit for the return of a network that pontoond holds back for 13 s.
-const RETURN: Duration = Duration::from_secs(30);
 
 /// Returns true if the lab's hosts have podman instead of Docker.
 pub(super) fn has_podman(cluster: &Cluster) -> bool {
@@ -31,12 +29,6 @@ pub(super) fn stop(cluster: &Cluster, host: usize) -> Result<()> {
 /// Starts the containers again, as at a boot.
 pub(super) fn start(cluster: &Cluster, host: usize) -> Result<()> {
     cluster.booted(host).run("systemctl start podman-restart").map(drop)
-}
-
-/// Waits until podman has a project's network again, after `down` or a prune (docs/engines.md#compose).
-pub(super) fn wait_for_network(cluster: &Cluster, host: usize, project: &str) -> Result<()> {
-    let inspect = || cluster.client(host).docker(&format!("network inspect {project}_default"));
-    wait_for("the return of the network", RETURN, inspect).map(drop)
 }
 
 /// Removes a project's network from the cluster. Podman tells a plugin of no removal.

@@ -161,8 +161,10 @@ impl<'a> Site<'a> {
     fn job_after(&self, part: Part, remove: fn(&Self, &[Service]) -> Result<()>) -> Result<()> {
         let services = self.variant.services_of(part);
         remove(self, &services)?;
-        if has_podman(self.cluster) {
-            podman::wait_for_network(self.cluster, self.host_of(services[0]), &self.files[0].project)?;
+
+        // Only Compose creates its network in these engines (docs/docker.md#compose-before-231).
+        if has_podman(self.cluster) || crate::docker::major_version(self.cluster, self.host_of(services[0]))? < 28 {
+            self.compose(0, "up --no-start", &services)?;
         }
 
         let other = if part == Part::Front { Service::App } else { Service::Web };

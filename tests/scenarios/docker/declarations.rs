@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 use super::restarts::{TWO, address, two_containers};
 use super::sync::deploy;
-use super::{CREATE, SOON, appears, disappears, on_engines, reaches, run_on};
+use super::{CREATE, SOON, appears, arrives, disappears, on_engines, reaches, run_on};
 use crate::services::engines::{resolves, serve, serve_on};
 use crate::services::traffic::{Connections, PORT, Server};
 use crate::services::{Member, PUBLISHED, addresses, items, mentions, shows, wait_kernels};
@@ -143,7 +143,7 @@ fn new_project(cluster: &mut Cluster) -> Result<()> {
 
     cluster.boot(0)?;
     let returned = Instant::now();
-    appears(cluster, 0, NETWORK)?;
+    arrives(cluster, 0, NETWORK)?;
     entry(cluster, 0).leads_to(&["web2"])?;
     is_shared_in_time(returned);
 
@@ -303,7 +303,7 @@ fn only_a_takeover_gives_the_port_of_a_dead_host_to_another_project() -> Result<
         let open = Connections::open(&entry(cluster, 1))?;
 
         cluster.boot(0)?;
-        appears(cluster, 0, NETWORK)?;
+        arrives(cluster, 0, NETWORK)?;
         (0..2).try_for_each(|host| entry(cluster, host).leads_to(&["web2"]))?;
 
         first.project.run("down")?;
@@ -346,7 +346,7 @@ fn a_new_project_takes_no_port_from_a_container_of_another_host_before_release()
         entry(cluster, 1).leads_to(&["web1"])?;
 
         cluster.daemon(0).up()?;
-        appears(cluster, 0, NETWORK)?;
+        arrives(cluster, 0, NETWORK)?;
         wait_kernels(cluster)?;
         (0..2).try_for_each(|host| entry(cluster, host).leads_to(&["web1"]))
     })
@@ -495,7 +495,7 @@ fn a_draft_whose_subnet_was_given_away_moves_before_release() -> Result<()> {
 
         cluster.drop_between(&[])?;
         have_moved(cluster, 1, &["app2", "web2"])?;
-        appears(cluster, 0, NETWORK)?;
+        arrives(cluster, 0, NETWORK)?;
         let new = subnets(cluster, 0, NETWORK)?;
         ensure!(new != drafted && subnets(cluster, 0, "other")? == drafted, "the project has {new:?}");
 
@@ -592,7 +592,7 @@ fn a_draft_that_docker_has_lost_frees_its_name_at_once_before_release() -> Resul
 fn a_down_during_a_cut_outlasts_the_removed_containers_of_an_older_table_before_release() -> Result<()> {
     on_engines(&TWO, |cluster| {
         let first = Shop::up(cluster, 0, "shop", "")?;
-        appears(cluster, 1, NETWORK)?;
+        arrives(cluster, 1, NETWORK)?;
         let second = Shop::up(cluster, 1, "shop", "")?;
 
         let mut older_table = Vec::new();

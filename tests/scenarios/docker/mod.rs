@@ -18,6 +18,7 @@ mod mtu;
 mod names;
 mod networks;
 mod pools;
+mod projects;
 mod ps;
 pub(crate) mod recipes;
 mod refused;
@@ -98,6 +99,26 @@ pub(crate) fn appears(cluster: &Cluster, host: usize, network: &str) -> Result<(
         ensure!(listed.lines().any(|line| line == format!("{network}/pontoon")), "{listed}");
         Ok(())
     })
+}
+
+/// Waits until a host is ready for the `up` of a network that another host's Compose has created. The host then has spare
+/// addresses. Only Docker 28 and later gets a copy, and only if that Compose has given the network a hash.
+pub(crate) fn arrives(cluster: &Cluster, host: usize, network: &str) -> Result<()> {
+    let labels = wait_for(&format!("spare addresses of {network} on h{}", host + 1), SOON * 2, || {
+        let spares = cluster.cli(host).run(&format!("lease ls --network {network} --state spare"))?;
+        let mut views = spares["leases"].as_array().into_iter().flatten();
+        ensure!(views.any(|view| view["node_name"] == format!("h{}", host + 1)), "{spares}");
+
+        Ok(cluster.cli(host).run(&format!("network inspect {network}"))?["network"]["labels"].take())
+    })?;
+
+    let gets_copy = labels["com.docker.compose.config-hash"].is_string() && major_version(cluster, host)? >= 28;
+    if gets_copy { appears(cluster, host, network) } else { Ok(()) }
+}
+
+/// Returns the first number of the version of a host's engine.
+pub(crate) fn major_version(cluster: &Cluster, host: usize) -> Result<u32> {
+    Ok(cluster.engine(host).version()?.split('.').next().unwrap_or_default().parse()?)
 }
 
 /// Returns the `ip addr` output for a container's interface, with single spaces.
@@ -211,9 +232,8 @@ impl Expected {
         let (mac, of_address) = (engine.docker(inspect)?, format!("02:42:{a:02x}:{b:02x}:00:02"));
         // Engines before version 28 derive the MAC address from the IP address. Newer engines choose a random MAC
         // address.
-        let version = engine.version()?;
-        let major: u32 = version.split('.').next().unwrap_or_default().parse()?;
-        ensure!(major >= 28 || mac == of_address, "{version}: {mac} is not {of_address}");
+        let major = major_version(cluster, host)?;
+        ensure!(major >= 28 || mac == of_address, "Docker {major}: {mac} is not {of_address}");
         let address = format!("inet {a}.{b}.0.2/16 brd {a}.{b}.255.255 scope global eth1");
         Ok([address, format!("link/ether {mac} brd ff:ff:ff:ff:ff:ff")])
     }

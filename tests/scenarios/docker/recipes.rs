@@ -25,6 +25,9 @@ use super::{knows_the_engines, site};
 /// Time limit for a command that the reader repeats.
 const OUTPUT: Duration = Duration::from_secs(60);
 
+/// Path of the working folder on each host, which has its own `/run`. A project without `name` needs one path on all hosts.
+const HOME: &str = "/run/media/reader";
+
 /// Start of the comment with which a page tells the reader to wait. Every other command runs once.
 pub(crate) const REPEAT: &str = "  # repeat until ";
 
@@ -160,7 +163,8 @@ impl<'a> Reader<'a> {
     /// Runs a command in the host's working folder, and returns the standard output.
     fn run(&self, host: usize, line: &str) -> Result<String> {
         let mut shell = self.cluster.shell(host)?;
-        let output = shell.args(["-c", &format!("cd {} && {line}", self.folder(host).display())]).output()?;
+        let enter = format!("mkdir -p /run/media && ln -sfn {} {HOME} && cd {HOME}", self.folder(host).display());
+        let output = shell.args(["-c", &format!("{enter} && {line}")]).output()?;
         let [stdout, stderr] = [output.stdout, output.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
         ensure!(output.status.success(), "{}: {stderr}", output.status);
         Ok(stdout)

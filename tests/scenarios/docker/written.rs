@@ -7,7 +7,7 @@ use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE};
 use pontoon_tests::wait_for;
 
 use super::restarts::placed_on;
-use super::{CREATE, SOON, appears, compose, disappears, on_engines, run_on};
+use super::{CREATE, SOON, appears, arrives, compose, disappears, on_engines, run_on};
 
 const TWO: [EngineKind; 2] = [EngineKind::NEWEST; 2];
 
@@ -69,7 +69,7 @@ fn projects_that_bring_their_network(cluster: &Cluster) -> Result<()> {
         fs::write(&file, format!("version: '3.5'\nservices:\n{services}networks:\n{networks}"))?;
         let run = |host: usize, args: &[&str]| compose(cluster, host, versions[host], &file, args);
         run(0, &["up", "-d"])?;
-        appears(cluster, 1, &format!("shop_{network}"))?;
+        arrives(cluster, 1, &format!("shop_{network}"))?;
         for (host, again) in [(1, false), (0, true), (1, true)] {
             let output = run(host, &["up", "-d"])?;
             ensure!(!output.contains("ecreat") && (!again || !output.contains("Creating")), "h{}: {output}", host + 1);

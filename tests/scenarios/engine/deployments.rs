@@ -9,7 +9,7 @@ use pontoon_tests::lab::dns::DnsClient;
 use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Options, Project, run_with};
 use pontoon_tests::wait_for;
 
-use crate::docker::appears;
+use crate::docker::arrives;
 use crate::site::subnet;
 
 /// Number of rounds without `PONTOON_ROUNDS`.
@@ -45,7 +45,7 @@ fn are_connected(cluster: &Cluster) -> Result<()> {
 fn down_and_up(cluster: &Cluster, version: ComposeVersion, rounds: usize) -> Result<Vec<String>> {
     let projects = projects(cluster, version, "shop")?;
     projects[0].run("up -d")?;
-    appears(cluster, 1, "shop_default")?;
+    arrives(cluster, 1, "shop_default")?;
     projects[1].run("up -d")?;
     let mut failures = Vec::new();
     for round in 1..=rounds {

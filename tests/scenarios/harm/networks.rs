@@ -13,10 +13,11 @@ use std::{env, fs, thread};
 
 use anyhow::{Context, Result, ensure};
 use pontoon_tests::lab::{Cluster, ComposeVersion, EngineKind, IMAGE, Project, python_with_docker_py};
+use pontoon_tests::refusal::fails_with;
 use pontoon_tests::wait_for;
 use serde_json::{Value, json};
 
-use crate::docker::{appears, on_engines, on_site};
+use crate::docker::{appears, arrives, on_engines, on_site};
 use crate::services::{items, mentions, shows};
 
 /// Number of rounds without `PONTOON_ROUNDS`.
@@ -115,7 +116,7 @@ impl<'a> Shop<'a> {
     fn start(cluster: &'a Cluster, version: ComposeVersion, network: Value) -> Result<Self> {
         let shop = Self { cluster, version, network };
         shop.run(0, "up -d")?;
-        appears(cluster, 1, "shop_default")?;
+        arrives(cluster, 1, "shop_default")?;
         shop.run(1, "up -d")?;
         shop.ping_shows(" 0% packet loss")?;
         Ok(shop)
@@ -361,11 +362,6 @@ fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fail
 
             shop.network["labels"] = json!({ "pontoon.policy": "enforce" });
             shop.run(0, "down")?;
-            shows(cluster, 0, "status", |status| {
-                mentions(&status["warnings"], &["shop_default is missing in Docker"])
-            })?;
-
-            // docs/known-issues.md: an `up` ends the absence of the network.
             shop.run(0, "up -d")?;
             shop.is_enforced()?;
 
@@ -381,18 +377,19 @@ fn down_and_up_of_an_older_compose_changes_a_network_with_a_given_subnet_or_fail
 }
 
 #[test]
-fn status_tells_that_the_network_of_an_older_compose_is_back_unchanged() -> Result<()> {
+fn an_older_compose_starts_nothing_on_a_network_that_is_back_unchanged() -> Result<()> {
     on_engines(&TWO, |cluster| {
         let shop = Shop::start(cluster, ComposeVersion::Two, json!({}))?;
         shop.run(0, "down")?;
 
-        // A container that needs the network ends the long absence.
+        // A container that needs the network ends the absence.
         cluster.engine(0).docker(&format!("create --net shop_default {IMAGE}"))?;
         wait_for("the network's return", PATIENCE, || cluster.engine(0).get("/networks/shop_default"))?;
 
-        shows(cluster, 0, "status", |status| {
-            mentions(&status["warnings"], &["shop_default back with its old settings"])
-        })
+        fails_with(shop.run(0, "up -d"), "run docker compose down, and then up")?;
+        shop.run(0, "down")?;
+        shop.run(0, "up -d")?;
+        shop.ping_shows(" 0% packet loss")
     })
 }
 

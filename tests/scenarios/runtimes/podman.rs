@@ -345,15 +345,11 @@ fn podman_compose_ignores_no_setting_in_silence_before_release() -> Result<()> {
         compose("up -d")?;
         compose("down")?;
 
-        // A new daemon gives podman the network back at once.
+        // A new daemon gives podman the other networks, but not the one of Compose.
         host.run("systemctl restart pontoond")?;
-        lists(cluster, &["srv_default"])?;
+        create_network(cluster, "last", "")?;
+        lists(cluster, &["last"])?;
         host.write("/srv/compose.yaml", &compose_file("labels: {pontoon.egress: enforce}"))?;
-        compose("up -d")?;
-        warns(cluster, &["srv_default", "plain", "egress off", "podman-compose down; podman-compose up -d"])?;
-
-        // docs/known-issues.md: after a `down`, the next `up` compares the file with the network.
-        compose("down")?;
         fails_with(compose("up -d"), "pontoon.egress")?;
         cluster.cli(0).run("policy mode srv_default enforce --egress")?;
         compose("up -d")?;
@@ -365,7 +361,19 @@ fn podman_compose_ignores_no_setting_in_silence_before_release() -> Result<()> {
         compose("down")?;
         wait_for("the removal", SOON, || cluster.cli(0).run("network rm srv_default"))?;
         compose("up -d")?;
-        shows(cluster, 0, "network inspect srv_default", |answer| answer["network"]["multicast"] == true)
+        shows(cluster, 0, "network inspect srv_default", |answer| answer["network"]["multicast"] == true)?;
+
+        // A network with a chosen name comes back, and then starts no container of its project.
+        compose("down")?;
+        host.write("/srv/compose.yaml", &compose_file("name: chosen"))?;
+        compose("up -d")?;
+        compose("down")?;
+        host.run("systemctl restart pontoond")?;
+        lists(cluster, &["chosen", "last"])?;
+
+        fails_with(compose("up -d && podman start front"), "Compose has not compared it")?;
+        compose("down && podman-compose up -d")?;
+        host.podman().exec("front", "ip addr show dev eth0").map(drop)
     })
 }
 

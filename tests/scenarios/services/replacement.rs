@@ -8,7 +8,7 @@ use serde_json::json;
 
 use super::traffic::{Connections, Load, PORT, Protocol, Target};
 use super::{OUTSIDER, PUBLISHED, declared, from_outside, has_no_link, has_state, restart_all, shows};
-use crate::docker::{appears, on_engines, run_on};
+use crate::docker::{arrives, on_engines, run_on};
 
 const NGINX: &str = r#"
 daemon off;
@@ -64,7 +64,7 @@ fn no_request_fails_during_a_deployment_or_without_daemons_before_release() -> R
         let mut names = ["1-old", "2-old", "3-old"];
         for (host, name) in names.into_iter().enumerate() {
             project(cluster, host, name)?.run("up -d")?;
-            appears(cluster, (host + 1) % 3, "shop_default")?;
+            arrives(cluster, (host + 1) % 3, "shop_default")?;
         }
         run_on(cluster, 0, "shop_default", "client", "")?;
         let inside = Target::new(&cluster.engine(0).netns("client")?, &declared(cluster, "web")?, PORT);

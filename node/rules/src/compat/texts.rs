@@ -22,10 +22,8 @@ use crate::containers::{declarations, takeover, workloads};
 use crate::diagnosis::events::Exits;
 use crate::diagnosis::warnings::{Code, Warning};
 use crate::engine::Creation;
-use crate::engine::networks::{NetworkContext, NetworkTable};
 use crate::engine::podman::answers::PodmanEntry;
 use crate::engine::podman::containers::{PodmanInspection, label_notices};
-use crate::engine::podman::files::uncompared_notice;
 use crate::engine::podman::networks::option_notices;
 use crate::features::discovery::listings;
 use crate::features::discovery::local::LocalContainers;
@@ -185,13 +183,6 @@ impl Creation<'_> {
     }
 }
 
-impl NetworkTable {
-    /// Returns a warning for each network that stays out of the engine for minutes.
-    pub fn vacancy_warnings(&self, context: NetworkContext<'_>) -> Vec<String> {
-        texts(self.vacancy_notices(context))
-    }
-}
-
 /// Returns a warning for each network that may have lost its driver options at its creation on node `me`.
 pub fn option_warnings(view: &State, me: NodeId) -> Vec<String> {
     texts(option_notices(view, me))
@@ -200,11 +191,6 @@ pub fn option_warnings(view: &State, me: NodeId) -> Vec<String> {
 /// Returns a warning for each label of a running container that never reaches the cluster. `networks` are Pontoon's.
 pub fn label_warnings(list: &[PodmanEntry], networks: &BTreeSet<String>) -> Vec<String> {
     texts(label_notices(list, networks))
-}
-
-/// Returns the warning for a network whose settings podman-compose has not compared with its file.
-pub fn uncompared_warning(network: &Network) -> String {
-    uncompared_notice(network).to_string()
 }
 
 impl PodmanInspection {

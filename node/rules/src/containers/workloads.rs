@@ -21,7 +21,7 @@ use super::labels::{allow, limits};
 use super::published::LOST_LABEL;
 use super::single::FirstSeen;
 use super::volumes::DATA_LABEL;
-use super::{compose, single};
+use super::{compose, projects, single};
 use crate::cluster::notice::Notice;
 #[doc(hidden)]
 pub use crate::compat::local_names::reports;
@@ -60,6 +60,7 @@ pub fn changes_and_notices(state: &State, me: NodeId, details: &Details) -> (Vec
 pub fn has_own_labels(details: &Details) -> bool {
     details.endpoints().map(|endpoint| &endpoint.container.labels).any(|labels| {
         !labels.inherited.is_empty()
+            || projects::naming_folder(&labels.effective).is_some()
             || ContainerLabels::concern_pontoon(&labels.effective)
             || [DATA_LABEL, SWALLOWED_LABEL, compose::HOOK].iter().any(|key| labels.effective.contains_key(*key))
     })
@@ -155,6 +156,9 @@ fn reported_labels(
     }
 
     let mut needed = needed_labels(&labels.effective, used_keys);
+    let folder = state.networks.get(&network).and_then(|network| projects::folder_digest(&labels.effective, network));
+    needed.extend(folder.map(|digest| (projects::FOLDER_LABEL.to_owned(), digest)));
+
     // Only daemons with a table write these labels.
     if state.has_level(BLOCKS) {
         let network_id = network;

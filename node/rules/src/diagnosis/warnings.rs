@@ -79,7 +79,7 @@ codes! {
     ContainerUnstarted = "container_unstarted": "A container could not start",
     NetworkRefused = "network_refused": "The cluster refuses a network of Docker",
     ContainerUnconnected = "container_unconnected": "A container runs without its network",
-    NetworkMissing = "network_missing": "Docker lacks a network",
+    SharedProject = "shared_project": "Projects from different folders share a network",
     NoTable = "no_table": "This host has no table of containers",
     DuplicateAddress = "duplicate_address": "Several containers have a movable address",
     KernelLacksRules = "kernel_lacks_rules": "The kernel refuses some rules of services",

@@ -16,8 +16,10 @@
 //! - `local`: pools and new networks without a majority
 //! - `returns`: used networks that the cluster lacks
 //! - `unwanted`: removed networks that the log still has
+//! - `compose`: networks that only Compose may create in the engine
 //! - `plan`: the steps of the sync loop, with the facts of the rows
 
+mod compose;
 mod local;
 mod plan;
 mod pools;
@@ -91,6 +93,8 @@ pub enum NetworkEvent {
     Matched(String, NetworkId),
     /// The cluster refuses a new network.
     Refused(String, NetworkRefusal),
+    /// A Compose that compares no networks starts a container on the network of its project.
+    UsedByOlderCompose(String),
     /// The engine removes a network.
     Removing(String),
     /// The removed network was the copy of this network. The time of its absence begins now.
@@ -131,6 +135,7 @@ impl NetworkTable {
             NetworkEvent::Failed(id) => self.rows.retain(|key, row| *key != id || row.new_network().is_none()),
             NetworkEvent::Matched(id, network) => self.change_new(&id, |new| new.namesake = Some(network.0)),
             NetworkEvent::Refused(id, refusal) => self.change_new(&id, |new| new.refusal = Some(refusal)),
+            NetworkEvent::UsedByOlderCompose(id) => self.change(&id, |row| row.has_older_compose = true),
             NetworkEvent::Removing(id) => self.begin_removal(id, context),
             NetworkEvent::Vacated(id, network, removal) => self.vacate(&id, Vacancy::new(network, removal, now)),
             NetworkEvent::RemovalAnswered(id) => self.end_removal(&id),

@@ -13,13 +13,9 @@ use pontoon_model::time::Timestamp;
 use crate::containers::compose;
 use crate::containers::seen::SeenEngine;
 
-/// Label by which a recent Compose finds a changed network. Compose then removes the network, and creates it at once.
-const HASH_LABEL: &str = "com.docker.compose.config-hash";
 /// Time for Compose to create a network after its own removal. Not a round number: the copy must not return just when
 /// a script runs `up` after a `sleep`.
 const RECREATION_TIME: Duration = Duration::from_secs(13);
-/// Time for a user to edit a file between `down` and `up`. An older Compose accepts any network with the right name.
-const EDITING_TIME: Duration = Duration::from_secs(15 * 60);
 /// Time after another host's last use in which a prune keeps a network. Covers a daily job that starts late.
 const PRUNE_GRACE: Duration = Duration::from_secs(25 * 60 * 60);
 
@@ -37,25 +33,11 @@ pub fn is_of_compose(network: &Network) -> bool {
     network.labels.contains_key(compose::PROJECT)
 }
 
-/// Returns whether a network belongs to an older Compose, which accepts any existing network with the right name.
-pub fn is_of_older_compose(network: &Network) -> bool {
-    is_of_compose(network) && !network.labels.contains_key(HASH_LABEL)
-}
-
 /// Returns how long an engine stays without a removed network that the cluster keeps.
 ///
 /// Compose takes "already exists" for a success. Its new settings reach the driver only while the name is free.
-pub fn absence(network: &Network, removal: Removal, seen: &SeenEngine) -> Duration {
-    if !is_of_compose(network) {
-        return Duration::ZERO;
-    }
-
-    // Compose may be at work also during a prune, for example a long prune of images.
-    if removal == Removal::Pruned || is_named_by_container(network, seen) || !is_of_older_compose(network) {
-        RECREATION_TIME
-    } else {
-        EDITING_TIME
-    }
+pub fn absence(network: &Network) -> Duration {
+    if is_of_compose(network) { RECREATION_TIME } else { Duration::ZERO }
 }
 
 /// Returns whether the state has running or stopped containers of a node's engine on a network.

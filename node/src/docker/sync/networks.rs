@@ -6,8 +6,8 @@ use ipnet::IpNet;
 use pontoon_proto::value::keyword;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::diagnosis::warnings::Code;
+use pontoon_rules::engine::is_of_compose;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkTable, NewNetwork, listed_subnets, repeated_creation};
-use pontoon_rules::engine::{Removal, is_of_compose, is_of_older_compose};
 use pontoon_store::model::admin::Origin;
 use pontoon_store::model::command::{Command, CreateNetwork};
 use pontoon_store::model::declaration::DraftNetwork;
@@ -54,16 +54,6 @@ async fn report_copy(sync: &EngineSync, network: &Network, id: String) -> Result
     if removal.is_some() && !is_of_compose(network) {
         let latest = format!("network {} was removed from Docker, and created there again", network.name);
         sync.member.count_repair("docker-network", latest);
-    }
-
-    if removal == Some(Removal::Named) && is_of_older_compose(network) {
-        let evidence = format!(
-            "Docker got the removed network {} back with its old settings, because the cluster still uses it",
-            network.name
-        );
-        let cure = "if you have changed the network in the compose file, run docker compose down directly before \
-                    docker compose up";
-        sync.member.warnings.add_while(Cause::Network(network.id), Code::ChangeUndone.with(evidence, cure));
     }
 
     match report_made(&sync.member, network, id).await {

@@ -4,6 +4,7 @@
 //! old settings, and the user's containers would start there.
 
 use pontoon_rules::containers::labels::values::ContainerLabels;
+use pontoon_rules::containers::projects::check_merge;
 use pontoon_rules::containers::seen::{SeenEngine, SeenNetwork};
 use pontoon_rules::diagnosis::warnings::Code;
 use pontoon_rules::engine::networks::{NetworkEvent, NetworkRefusal, NetworkRequest, can_move};
@@ -76,6 +77,11 @@ pub(super) async fn report_copy(sync: &EngineSync, seen: &SeenEngine, copy: &Eng
         && let Some(new) = seen.networks.iter().find(|listed| listed.id == copy.id)
         && let Some(request) = request_of(sync, new)
     {
+        let merge = draft.as_ref().map(|draft| check_merge(&sync.member.view(), copy.node, draft.id, &existing));
+        if let Some(Err(refusal)) = merge {
+            return refuse(sync, new, existing.id, refusal.into()).await;
+        }
+
         if let Err(error) = amend(sync, &request, new, &existing).await {
             return refuse(sync, new, existing.id, error).await;
         }

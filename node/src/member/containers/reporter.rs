@@ -5,11 +5,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::join_all;
+use pontoon_rules::containers::projects::has_generated_name;
 use pontoon_rules::containers::table::{Event, Table};
 use pontoon_store::model::command::Command;
-use pontoon_store::model::id::NetworkId;
+use pontoon_store::model::id::{NetworkId, NodeId};
 use pontoon_store::model::log_index::LogIndex;
-use pontoon_store::model::state::ObjectKey;
+use pontoon_store::model::state::{ObjectKey, State};
 use pontoon_store::rt::{Instant, watch};
 
 use super::view::changed_keys;
@@ -36,6 +37,8 @@ pub(crate) struct Reporter {
     next_repair: Instant,
     /// True if the host had podman or CNI at the previous run.
     had_runtime: bool,
+    /// True if the host had Docker at the previous run.
+    had_docker: bool,
 }
 
 impl Periodic for Reporter {
@@ -76,6 +79,7 @@ impl Reporter {
             next_review: Instant::now(),
             next_repair: Instant::now(),
             had_runtime: false,
+            had_docker: false,
         }
     }
 
@@ -83,8 +87,10 @@ impl Reporter {
     fn due_networks(&mut self) -> BTreeSet<NetworkId> {
         let now = Instant::now();
         let has_runtime = self.member.containers.has_runtime.initialized() && self.member.table().exists();
-        let is_review = self.next_review <= now || has_runtime != self.had_runtime;
+        let has_docker = has_docker(&self.member.replica(), self.member.node()) && self.member.table().exists();
+        let is_review = self.next_review <= now || has_runtime != self.had_runtime || has_docker != self.had_docker;
         self.had_runtime = has_runtime;
+        self.had_docker = has_docker;
         if is_review {
             self.next_review = now + PERIOD;
             self.member.containers.drop_unused_copy();
@@ -118,7 +124,7 @@ impl Reporter {
         networks.retain(|network| {
             let key = (*network, self.member.node());
             table.holdings.contains_key(network)
-                || (has_runtime && replica.is_small())
+                || (replica.is_small() && needs_block_without_copy(&self.member, &replica, *network))
                 || replica.blocks.contains_key(&key)
                 || replica.engine_networks.contains_key(&key)
         });
@@ -148,6 +154,20 @@ async fn report_all(member: &Member, networks: BTreeSet<NetworkId>) -> Result<()
     results.into_iter().collect()
 }
 
+fn has_docker(replica: &State, me: NodeId) -> bool {
+    replica.nodes.get(&me).is_some_and(|node| node.engine.is_some())
+}
+
+/// Returns whether this host asks for a block on a network that it has not reported. Docker can lack the network of a
+/// Compose project until the first `up`, and that `up` must work without a majority.
+fn needs_block_without_copy(member: &Member, replica: &State, network: NetworkId) -> bool {
+    let me = member.node();
+    let is_missing = !replica.engine_networks.contains_key(&(network, me));
+
+    member.containers.has_runtime.initialized()
+        || (has_docker(replica, me) && is_missing && replica.networks.get(&network).is_some_and(has_generated_name))
+}
+
 fn is_draft(member: &Member, network: NetworkId) -> bool {
     member.view().networks.get(&network).is_some_and(|found| found.draft)
 }
@@ -172,11 +192,11 @@ async fn try_report(member: &Member, network: NetworkId) -> Result<(), DaemonErr
     member.table().record(network, Event::Replicated).await?;
     let Some(table) = member.table().get() else { return Ok(()) };
 
-    let has_runtime = member.containers.has_runtime.initialized();
     let due = member.table().with_context(|context| {
         let comparison = member.containers.compare(member.store(), &table, context.replica);
         let report = table.next_report_after(&comparison, context, network);
-        report.or_else(|| table.block_request(context, network).filter(|_| has_runtime))
+        let needs_block = needs_block_without_copy(member, context.replica, network);
+        report.or_else(|| table.block_request(context, network).filter(|_| needs_block))
     });
 
     if let Some(report) = due {

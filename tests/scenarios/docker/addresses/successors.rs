@@ -13,7 +13,7 @@ use pontoon_tests::{wait_closely, wait_for};
 use pontoon_timing::bench_bound;
 use serde_json::{Value, json};
 
-use crate::docker::{NEWEST, SOON, appears, on_engines, run_on};
+use crate::docker::{NEWEST, SOON, arrives, on_engines, run_on};
 use crate::services::engines::{serve, serve_on};
 use crate::services::replacement::unpack_nginx;
 use crate::services::traffic::{PORT, Protocol, Server};
@@ -149,7 +149,7 @@ fn no_restart_is_advised(cluster: &Cluster) -> Result<()> {
 fn spread(cluster: &Cluster) -> Result<([Project; 2], Proxy)> {
     let projects = [shop(cluster, 0, Form::Alias)?, shop(cluster, PROXY, Form::Alias)?];
     projects[0].run("up -d api")?;
-    appears(cluster, PROXY, NETWORK)?;
+    arrives(cluster, PROXY, NETWORK)?;
 
     let proxy = Proxy::start(cluster, &projects[PROXY], "web", "h1")?;
     Ok((projects, proxy))

@@ -10,11 +10,9 @@ use pontoon_model::object::{EngineNetwork, Network};
 
 use super::row::{Vacancy, age};
 use super::{NetworkContext, NetworkTable, PoolSource};
-use crate::cluster::notice::Notice;
 use crate::containers::seen::{SeenEngine, SeenNetwork};
 use crate::engine::{
-    Conflict, ConflictKind, EnginePlan, EngineStep, Orphan, absence, is_of_compose, is_of_older_compose,
-    plan_with_conflicts, withheld,
+    Conflict, ConflictKind, EnginePlan, EngineStep, Orphan, absence, is_of_compose, plan_with_conflicts, withheld,
 };
 
 /// Result of a comparison between an engine, its rows and the cluster.
@@ -68,7 +66,7 @@ impl NetworkTable {
                 false
             }
             EngineStep::Create(network) => {
-                let delay = self.delay(context, network, &seen);
+                let delay = self.delay(context, network);
                 let problem = self.blocked_subnet(context, network, &seen);
                 let is_due = delay.is_none() && problem.is_none() && !self.has_refused(context.view, network.id);
 
@@ -144,8 +142,10 @@ impl NetworkTable {
             let copy = &context.view.engine_networks[&(network, context.me)];
             let mut attachments = seen.containers.iter().flat_map(|container| &container.attachments);
             let is_unused = attachments.all(|attachment| attachment.network != copy.id);
+            let stays = self.awaits_deployment(context, copy)
+                || self.is_left_to_compose(context, &context.view.networks[&network], seen);
 
-            if has_majority && is_unused && !self.awaits_deployment(context, copy) {
+            if has_majority && is_unused && !stays {
                 orphans.insert(Orphan::Lost(network));
             } else {
                 orphans.remove(&Orphan::Lost(network));
@@ -174,9 +174,8 @@ impl NetworkTable {
 
     /// Returns how much longer the engine stays without a network. Compose does not apply its file if the network
     /// arrives just before Compose creates it.
-    fn delay(&self, context: NetworkContext<'_>, network: &Network, seen: &SeenEngine) -> Option<Duration> {
-        let remaining =
-            |vacancy: &Vacancy| absence(network, vacancy.removal(), seen).checked_sub(age(vacancy.since, context.now));
+    fn delay(&self, context: NetworkContext<'_>, network: &Network) -> Option<Duration> {
+        let remaining = |vacancy: &Vacancy| absence(network).checked_sub(age(vacancy.since, context.now));
         let vacancy = self.vacancy(network.id).filter(|vacancy| !vacancy.is_final);
         let absent = vacancy.and_then(remaining).filter(|delay| !delay.is_zero());
 
@@ -201,25 +200,4 @@ impl NetworkTable {
             )
         })
     }
-
-    /// Returns a warning for each network that stays out of the engine for minutes.
-    #[doc(hidden)]
-    pub fn vacancy_notices(&self, context: NetworkContext<'_>) -> Vec<Notice> {
-        let NetworkContext { view, me, .. } = context;
-        let vacant: BTreeSet<NetworkId> = self.vacancies().map(Vacancy::network).collect();
-        let missing = vacant.iter().filter(|id| !view.engine_networks.contains_key(&(**id, me)));
-        let networks = missing.filter_map(|id| view.networks.get(id));
-
-        networks.filter(|network| is_of_older_compose(network)).map(vacancy_warning).collect()
-    }
-}
-
-fn vacancy_warning(network: &Network) -> Notice {
-    Notice::new(
-        format!(
-            "network {} is missing in Docker since its removal there, although the cluster still uses it",
-            network.name
-        ),
-        "run docker compose up for its project, or wait for its return",
-    )
 }

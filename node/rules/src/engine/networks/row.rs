@@ -60,6 +60,9 @@ pub struct NetworkRow {
     /// Time of a user's creation, until the network has a container.
     #[serde(default)]
     pub(super) unused_since: Option<u64>,
+    /// True if the network's project has asked for a start with a Compose that compares no networks.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub(super) has_older_compose: bool,
 }
 
 /// The progress of a row.
@@ -227,6 +230,7 @@ impl NetworkRow {
             may_return: false,
             protection: Protection::default(),
             unused_since: None,
+            has_older_compose: false,
         })
     }
 

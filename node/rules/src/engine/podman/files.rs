@@ -1,28 +1,20 @@
 //! The files that give podman the cluster's networks. A file belongs to Pontoon if it names Pontoon's driver.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use pontoon_model::object::Network;
-use pontoon_model::state::State;
+use pontoon_model::object::{Labels, Network};
+use pontoon_model::rejection::Rejection;
 use pontoon_proto::ShellCommand;
 
 use super::networks::PodmanNetwork;
 use crate::cluster::notice::{Notice, texts};
-#[doc(hidden)]
-pub use crate::compat::texts::uncompared_warning;
-use crate::containers::compose;
-use crate::containers::runtime::Records;
-use crate::containers::seen::SeenEngine;
-use crate::containers::table::Table;
-use crate::engine::{Removal, absence, is_name};
+use crate::containers::projects;
+use crate::engine::{absence, is_name};
 
 /// The modes of `--network`, and the default network, which has no file: a file with its name would replace it.
 const RESERVED_NAMES: [&str; 10] =
     ["podman", "bridge", "container", "default", "host", "none", "ns", "pasta", "private", "slirp4netns"];
-
-/// Label with which podman-compose marks its containers, and the networks that its `down` removes.
-const COMPOSE_PROJECT: &str = "io.podman.compose.project";
 
 /// Podman's files by the name of their network. `None`: the file is foreign or unreadable.
 pub type NetworkFiles = BTreeMap<String, Option<PodmanNetwork>>;
@@ -50,10 +42,12 @@ pub fn plan_files(
 
     for network in networks.iter().filter(|network| !network.provisional && obstacle(network, files).is_none()) {
         // Compose's next settings reach the plugin only while the name is free.
-        let is_vacant = |time| time < absence(network, Removal::Named, &SeenEngine::default());
+        let is_vacant = |time| time < absence(network);
 
         match files.get(&network.name) {
             Some(Some(file)) if file.clone().completed(network) == *file => {}
+            // podman-compose takes any network with the right name, so it must create its own.
+            None if projects::has_generated_name(network) => {}
             None if absent_for(network).is_some_and(is_vacant) => plan.has_vacancy = true,
             _ => plan.write.push(PodmanNetwork::of(network)),
         }
@@ -85,37 +79,14 @@ fn obstacle(network: &Network, files: &NetworkFiles) -> Option<Notice> {
     })
 }
 
-/// Returns the names of the networks on which podman-compose runs a container of the network's own project.
-pub fn composed_networks(view: &State, table: &Table, records: &Records) -> BTreeSet<String> {
-    let running = table.runtime_rows().map(|row| &row.endpoint).filter(|own| own.is_up());
-    let names = running.filter_map(|own| {
-        let network = view.networks.get(&own.network)?;
-        let project = records.get(own.container_id.as_ref()?)?.labels.get(COMPOSE_PROJECT)?;
+/// Checks that Compose has compared its file with a network whose file the daemon has written.
+///
+/// # Errors
+///
+/// See [`projects::check_compared`].
+pub fn check_compared(file: &PodmanNetwork, container: &Labels) -> Result<(), Rejection> {
+    let remove = ShellCommand::new("podman network rm").arg(&file.name);
+    let fix = format!("run compose down, then {remove} if podman still lists the network, and directly afterwards up");
 
-        (network.labels.get(compose::PROJECT) == Some(project)).then(|| network.name.clone())
-    });
-    names.collect()
-}
-
-/// Returns the warning for such a network if the daemon has written its file. podman-compose tells its settings only
-/// when it creates a network.
-#[doc(hidden)]
-pub fn uncompared_notice(network: &Network) -> Notice {
-    let name = &network.name;
-    let protection = if network.encrypted { "encrypted" } else { "plain" };
-    let remove = if network.labels.contains_key(COMPOSE_PROJECT) {
-        String::new()
-    } else {
-        format!("{}; ", ShellCommand::new("podman network rm").arg(name))
-    };
-
-    Notice::new(
-        format!(
-            "podman-compose has ignored its file's settings for the existing network {name}, which is {protection}, \
-             with policy {} and egress {}",
-            network.policy(),
-            network.egress_mode()
-        ),
-        format!("to compare them, run podman-compose down; {remove}podman-compose up -d"),
-    )
+    projects::check_compared(&file.name, &file.labels, container, &fix)
 }

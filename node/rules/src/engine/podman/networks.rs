@@ -42,7 +42,7 @@ pub struct PodmanNetwork {
     internal: bool,
     dns_enabled: bool,
     #[serde(deserialize_with = "nullable")]
-    labels: Labels,
+    pub(super) labels: Labels,
     #[serde(deserialize_with = "nullable")]
     options: Labels,
     #[serde(deserialize_with = "nullable")]

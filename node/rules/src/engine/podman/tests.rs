@@ -8,7 +8,6 @@ use pontoon_model::command::CreateNetwork;
 use pontoon_model::container::Health;
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::object::{Endpoint, EndpointState, EngineSpec, Labels, Network};
-use pontoon_model::owner::Runtime;
 use pontoon_model::port::Protocol;
 use pontoon_model::time::Timestamp;
 use pontoon_proto::v1::ForwardedPorts;
@@ -19,12 +18,12 @@ use super::answers::{PodmanContainer, PodmanEntry, PodmanEvent, PodmanPod};
 use super::containers::{
     PodmanInspection, label_warnings, possible_pod_labels, surplus, without_answer, without_container,
 };
-use super::files::{FilePlan, NetworkFiles, composed_networks, plan_files, uncompared_warning};
+use super::files::{FilePlan, NetworkFiles, plan_files};
 use super::networks::{PodmanNetwork, option_warnings};
 use super::schedule::InspectionSchedule;
 use crate::containers::labels::keys::is_fulfilled;
 use crate::containers::runtime::ContainerRecord;
-use crate::containers::table::{Context, Event, Table};
+use crate::containers::table::Event;
 use crate::fixtures::{ME, endpoint, network, small_state, state};
 
 fn parse<T: DeserializeOwned>(value: Value) -> T {
@@ -449,23 +448,13 @@ fn a_new_network_has_the_families_of_its_subnets_or_both_with_the_flag_ipv6() {
 }
 
 #[test]
-fn a_container_of_podman_compose_causes_a_warning_about_the_network_of_its_own_project() {
-    let mut composed = Network { labels: parse(json!({ "com.docker.compose.project": "shop" })), ..app() };
-    let view = state(vec![composed.clone()], vec![Endpoint { runtime: Some(Runtime::Podman), ..running() }]);
-    let context = Context { replica: &view, me: ME, now: Timestamp(0), random: 0, has_absent_hosts: false };
-    let table = Table::from_replica(context, |_| false);
+fn podman_gets_no_network_whose_name_compose_has_generated() {
+    let labels: Labels = parse(json!({ "com.docker.compose.project": "shop", "com.docker.compose.network": "back" }));
+    let networks =
+        ["shop_back", "proxy"].map(|name| Network { name: name.to_owned(), labels: labels.clone(), ..app() });
 
-    for (project, expected) in [("shop", ours()), ("blog", BTreeSet::new())] {
-        let record: ContainerRecord = parse(json!({ "labels": { "io.podman.compose.project": project } }));
-        assert_eq!(composed_networks(&view, &table, &[("c1".to_owned(), record.into())].into()), expected);
-    }
-
-    let warning = uncompared_warning(&composed);
-    assert!(warning.contains("network app, which is plain, with policy off and egress off"), "{warning}");
-    assert!(warning.ends_with("down; podman network rm app; podman-compose up -d"), "{warning}");
-
-    composed.labels.insert("io.podman.compose.project".to_owned(), "shop".to_owned());
-    assert!(uncompared_warning(&composed).ends_with("run podman-compose down; podman-compose up -d"));
+    let plan = plan_files(&networks, &NetworkFiles::new(), |_| None);
+    assert_eq!(Vec::from_iter(plan.write.iter().map(|file| &file.name)), ["proxy"]);
 }
 
 #[test]

@@ -69,6 +69,13 @@ impl Host {
         self.plan(Vec::new(), Vec::new(), true).delay.map(|delay| delay.as_secs_f64().round() as u64)
     }
 
+    /// Returns whether an engine without `app` gets the network now.
+    fn gets_copy(&self, seen: &SeenEngine) -> bool {
+        let mut plan = self.rows.plan(self.context(), seen, true);
+        self.rows.leave_to_compose(self.context(), seen, &mut plan);
+        plan.due.steps.iter().any(|step| matches!(step, EngineStep::Create(_)))
+    }
+
     /// Returns the view's `app`, for a change without a command.
     fn app_mut(&mut self) -> &mut Network {
         self.world.state.networks.get_mut(&self.app.id).unwrap()
@@ -369,14 +376,46 @@ fn a_removed_copy_is_lost_only_after_the_report_that_its_containers_are_gone() {
 }
 
 #[test]
-fn only_a_missing_network_of_an_older_compose_has_a_warning() {
-    let mut host = Host::during_compose_down();
-    host.world.ok(gone(host.app.id, host.world.me));
-    assert_eq!(host.rows.vacancy_warnings(host.context()), [""; 0]);
+fn only_compose_creates_a_network_with_a_generated_name_unless_it_would_compare_a_copy() {
+    for (name, has_hash, is_old_engine, gets_copy) in [
+        ("x_default", true, false, true),
+        ("x_default", true, true, false),
+        ("x_default", false, false, false),
+        ("proxy", false, true, true),
+    ] {
+        let mut host = Host::new();
+        host.use_compose();
+        let app = host.app_mut();
+        app.name = name.to_owned();
+        app.labels.insert("com.docker.compose.network".to_owned(), "default".to_owned());
+        app.labels.retain(|key, _| has_hash || key != "com.docker.compose.config-hash");
 
-    host.app_mut().labels.remove("com.docker.compose.config-hash");
-    let warnings = host.rows.vacancy_warnings(host.context());
-    assert!(matches!(&warnings[..], [text] if text.starts_with("network app is missing in Docker")), "{warnings:?}");
+        let mut seen = SeenEngine { needs_ipv4: is_old_engine, ..SeenEngine::default() };
+        assert_eq!(host.gets_copy(&seen), gets_copy, "{name} {has_hash} {is_old_engine}");
+
+        seen.containers.push(container("web", &[("old", "")]));
+        seen.containers[0].attachments[0].name = name.to_owned();
+        assert!(host.gets_copy(&seen), "a stopped container needs {name}");
+    }
+}
+
+#[test]
+fn a_network_stays_away_after_the_down_of_an_older_compose() {
+    for (is_older, removal) in [(true, Removal::Named), (true, Removal::Pruned), (false, Removal::Named)] {
+        let mut host = Host::with_false_pool();
+        host.use_compose();
+        if is_older {
+            host.record(NetworkEvent::UsedByOlderCompose(COPY.to_owned()));
+        }
+        let orphans = host.plan(vec![listed(COPY, "app", 1)], Vec::new(), true).due.orphans;
+        assert_eq!(orphans.is_empty(), is_older, "only a recent Compose can use the replacement of its network");
+
+        host.record(NetworkEvent::Removing(COPY.to_owned()));
+        host.record(NetworkEvent::Vacated(COPY.to_owned(), host.app.id, removal));
+        host.world.ok(gone(host.app.id, host.world.me));
+        host.world.now += Duration::from_secs(3600);
+        assert_eq!(host.gets_copy(&SeenEngine::default()), !is_older || removal == Removal::Pruned);
+    }
 }
 
 #[test]

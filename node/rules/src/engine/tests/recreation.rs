@@ -137,23 +137,10 @@ fn a_creation_with_discovery_is_refused_while_a_node_is_too_old() {
 #[test]
 fn only_a_network_of_compose_leaves_its_name_free() {
     let mut network = World::new().network("app");
-    let seconds = |network: &Network| {
-        [Removal::Named, Removal::Pruned].map(|removal| absence(network, removal, &SeenEngine::default()).as_secs())
-    };
-    assert_eq!(seconds(&network), [0, 0]);
+    assert_eq!(absence(&network).as_secs(), 0);
 
     network.labels.extend(label("com.docker.compose.project", "shop"));
-    assert_eq!(seconds(&network), [900, 13]);
-
-    // A container of the engine needs the network soon.
-    let mut seen = SeenEngine { containers: vec![container("web", &[("old", "")])], ..SeenEngine::default() };
-    for (name, expected) in [("app", 13), ("other", 900)] {
-        seen.containers[0].attachments[0].name = name.into();
-        assert_eq!(absence(&network, Removal::Named, &seen).as_secs(), expected);
-    }
-
-    network.labels.extend(label("com.docker.compose.config-hash", "1f"));
-    assert_eq!(seconds(&network), [13, 13]);
+    assert_eq!(absence(&network).as_secs(), 13);
 }
 
 #[test]
