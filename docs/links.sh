@@ -8,7 +8,7 @@ cd "$1"
 
 # Prints `PAGE TEXT` for each match of a pattern. The print view only repeats the other pages.
 matches() {
-  grep -roP --include='*.html' --exclude=print.html "$1" | sed 's/:/ /' | sort -u
+  { grep -roP --include='*.html' --exclude=print.html "$1" || true; } | sed 's/:/ /' | sort -u
 }
 
 # Prints each fact about the site as `KIND PAGE [VALUE…]`.
