@@ -4,6 +4,7 @@
 //! That host must still serve the ports of the other hosts' projects, and forget their networks.
 
 use std::collections::BTreeSet;
+use std::mem;
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -103,23 +104,25 @@ pub(crate) struct Projects {
     shared: Vec<Site>,
     /// Projects that a host has removed since the last recovery.
     removed: Vec<Site>,
+    /// Hosts whose latest start has failed on a port. The user repeats that start after the faults.
+    refused: BTreeSet<usize>,
 }
 
 impl Projects {
     pub(crate) fn new(hosts: usize) -> Self {
-        Self { running: vec![None; hosts], latest: 0, port_offset: 0, shared: Vec::new(), removed: Vec::new() }
+        Self {
+            running: vec![None; hosts],
+            latest: 0,
+            port_offset: 0,
+            shared: Vec::new(),
+            removed: Vec::new(),
+            refused: BTreeSet::new(),
+        }
     }
 
     /// Replaces the project of a host. The daemon and the engine of this host run, so the project must serve at once.
-    /// Only a port that another host has freed waits for the end of a full disk: docs/known-issues.md.
-    pub(crate) fn launch(
-        &mut self,
-        cluster: &Cluster,
-        host: usize,
-        launch: Launch,
-        has_full_disk: bool,
-        record: &Record,
-    ) {
+    /// Only during a fault may the host miss that another host has freed the port, and refuse the start.
+    pub(crate) fn launch(&mut self, cluster: &Cluster, host: usize, launch: Launch, has_fault: bool, record: &Record) {
         if podman::is_on(cluster, host) {
             return record.note("  omitted: the host has podman");
         }
@@ -128,10 +131,6 @@ impl Projects {
         record.note(format!("  the project is {}, with port {}", site.name(), site.port));
 
         let was_freed_elsewhere = matches!(launch, Launch::SameAs(_)) && self.has_inherited_port(site);
-        let port_waits = has_full_disk && was_freed_elsewhere;
-        if port_waits {
-            record.note("  the port waits for free space");
-        }
 
         let old = self.running[host].replace(site);
         self.removed.extend(old);
@@ -140,10 +139,16 @@ impl Projects {
         if launch == Launch::Renamed {
             down();
         }
-        if record.judge(Kind::Refusal, site.compose(cluster, host, "up -d")).is_some() {
+
+        let started = site.compose(cluster, host, "up -d");
+        let is_taken = started.as_ref().is_err_and(|error| error.to_string().contains("is already allocated"));
+        if is_taken && has_fault && was_freed_elsewhere {
+            record.note("  the host has missed the end of the port's former project");
+            self.refused.insert(host);
+        } else if record.judge(Kind::Refusal, started).is_some() {
             let serves = || {
                 site.has_service(cluster, host, &[host], record)?;
-                if port_waits { Ok(()) } else { site.has_port(cluster, host, &[host], record) }
+                site.has_port(cluster, host, &[host], record)
             };
             record.judge(Kind::DeadProject, wait_for("the new project", START, serves));
         }
@@ -173,6 +178,12 @@ impl Projects {
 
     /// Checks that all hosts share the running projects, and that the networks of the removed projects are gone.
     pub(crate) fn recover(&mut self, cluster: &Cluster, deadline: Duration, record: &Record) {
+        for host in mem::take(&mut self.refused) {
+            let Some(site) = self.running[host] else { continue };
+            let start = || site.compose(cluster, host, "up -d --force-recreate");
+            record.judge(Kind::Refusal, wait_for("the refused project", deadline, start));
+        }
+
         record.judge(Kind::DeadProject, wait_for("the projects", deadline, || self.all_serve(cluster, record)));
         record.judge(Kind::Leftover, wait_for("the end of the old projects", deadline, || self.none_is_left(cluster)));
         self.removed.clear();

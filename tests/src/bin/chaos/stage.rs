@@ -218,8 +218,7 @@ impl<'a> Stage<'a> {
             Event::Slip(slip) => self.slip(slip, None),
             Event::Deploy(host, deployment) => self.redeploy(host, deployment),
             Event::Launch(host, launch) => {
-                let has_full_disk = self.faults.iter().any(|fault| fault.harm == Harm::FullDisk && fault.host == host);
-                self.projects.launch(self.cluster, host, launch, has_full_disk, self.record);
+                self.projects.launch(self.cluster, host, launch, !self.faults.is_empty(), self.record);
             }
             Event::Begin(fault) | Event::End(fault) => {
                 self.record.changed();
