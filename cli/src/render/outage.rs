@@ -72,7 +72,7 @@ fn replacement(dead: &[&Member]) -> String {
     format!(
         "To run the containers of {hosts} here, make sure that it is off. Volumes do not move, and a database\n\
          that you choose here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:\n  \
-         {takeover}  # only for fixed addresses, such as --ip\n  \
+         {takeover}  # only for fixed addresses, such as --ip, and for another project's port\n  \
          {:width$}  # in the project's folder, with the profiles to start\n  \
          {:width$}  # only for a container with data; if its start has failed, start it again\n",
         "docker compose up -d", "pontoon choose NAME"
@@ -110,7 +110,7 @@ Still works on this host: running containers, with their names and ports;
 Must wait: pontoon commands that change networks, services, ports or rules
 To run the containers of h1 here, make sure that it is off. Volumes do not move, and a database
 that you choose here gets the traffic, even an empty one: first give it the data, or promote its standby. Then type:
-  pontoon node takeover h1  # only for fixed addresses, such as --ip
+  pontoon node takeover h1  # only for fixed addresses, such as --ip, and for another project's port
   docker compose up -d      # in the project's folder, with the profiles to start
   pontoon choose NAME       # only for a container with data; if its start has failed, start it again
 

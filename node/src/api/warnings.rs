@@ -41,6 +41,7 @@ const WRITING_TASKS: &[&str] = &[
     "services",
     "sharing",
     "single",
+    "successors",
     "table",
 ];
 

@@ -32,7 +32,7 @@ pub use self::client::sample_table;
 pub(crate) use self::flows::PortTarget;
 pub use self::flows::{Flow, Translations};
 pub use self::header_writes::{has_header_writes, without_header_writes};
-pub use self::holders::{PortCheck, blocked_starts, check_ports, port_losses};
+pub use self::holders::{PortCheck, check_ports, port_losses};
 pub use self::host::{check_routes, is_port_of_runtime, wanted_ports};
 pub use self::inbound::{OVERFLOW_COUNTER, has_zones};
 pub use self::labels::{anticipate_ports, declarations, declarer};

@@ -39,16 +39,6 @@ pub fn check_ports(state: &State, endpoint: &Endpoint, is_partial: bool) -> Port
     Ports { is_partial, ..Ports::of(state) }.check(own)
 }
 
-/// Returns the containers whose next start would fail on a taken port, each with the reason and the fix.
-pub fn blocked_starts(state: &State) -> Vec<(&Endpoint, Notice)> {
-    let ports = Ports::of(state);
-    let mut listed = BTreeSet::new();
-
-    let applicants = labelled(state).into_iter().filter_map(|(endpoint, _)| Applicant::of(state, endpoint));
-    let blocked = applicants.filter_map(|own| Some((own.endpoint, ports.check(own).refusal?)));
-    blocked.filter(|(endpoint, _)| listed.insert((endpoint.node, &endpoint.name))).collect()
-}
-
 /// Returns the new workloads of node `me`'s running containers that ask for a port of another service. Such a container
 /// has started under an earlier release, or while its host was cut off.
 pub fn port_losses(state: &State, me: NodeId) -> Vec<Workload> {

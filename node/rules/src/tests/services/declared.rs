@@ -9,7 +9,7 @@ use crate::containers::compose::PROJECT;
 use crate::containers::labels::keys::PUBLISH_NETWORK_LABEL;
 use crate::containers::labels::meaning::selector_of_service;
 use crate::containers::published::{lost_ports, with_lost_ports};
-use crate::features::services::{blocked_starts, check_ports, declarations, declarer, port_losses};
+use crate::features::services::{check_ports, declarations, declarer, port_losses};
 
 /// Returns a state with the declared services `web` and `api`: ids 1 and 2 on `net1`, 3 and 4 on `shop_back`.
 fn two_networks() -> State {
@@ -250,7 +250,6 @@ fn a_start_fails_on_the_port_of_another_service_or_project() {
 
         let found = refusal(&state, &new);
         assert!(expected.map_or(found.is_empty(), |words| found.contains(words)), "{expected:?}: {found}");
-        assert_eq!(blocked_starts(&state).iter().any(|(own, _)| own.id == new.id), expected.is_some());
     }
 }
 
@@ -269,7 +268,6 @@ fn projects_that_share_a_port_already_keep_it_while_they_run() {
     connect(&mut state, 2, 1, of_project("green", "web", "80"));
 
     assert_eq!(port_losses(&state, ME), []);
-    assert_eq!(blocked_starts(&state).len(), 2);
 }
 
 #[test]
