@@ -32,7 +32,6 @@ pub mod ineffective;
 pub mod inventory;
 pub mod labels;
 pub mod projects;
-#[doc(hidden)]
 pub mod published;
 pub mod runtime;
 pub mod seen;
