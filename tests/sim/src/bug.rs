@@ -38,8 +38,8 @@ pub(crate) enum Bug {
     MoveLosesPolicy,
     /// A pool means the network that has its subnet, although the engine keeps the pool for another network
     FalsePoolTrusted,
-    /// A waiting database does not know that it has lost its role, and serves at its next start
-    StaleCopyForgets,
+    /// A host forgets the database of another host as soon as its row is gone
+    RemoteHolderForgotten,
     /// The role of a removed database ends, although its volume still exists
     RemovalEndsRole,
     /// The databases of two projects share a name, and are no rivals

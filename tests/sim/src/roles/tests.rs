@@ -39,8 +39,8 @@ fn a_seed_gives_the_same_run_twice() {
 }
 
 #[test]
-fn a_stale_copy_that_forgets_its_past_is_found() {
-    expect_found(Bug::StaleCopyForgets);
+fn a_forgotten_holder_of_another_host_is_found() {
+    expect_found(Bug::RemoteHolderForgotten);
 }
 
 #[test]

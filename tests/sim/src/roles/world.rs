@@ -188,12 +188,12 @@ impl World {
     }
 
     fn follow(&mut self, host: usize) -> Result<(), DiskFull> {
-        let forgets = self.bug == Some(Bug::StaleCopyForgets);
+        let forgets = self.bug == Some(Bug::RemoteHolderForgotten);
 
         self.hosts[host].commit(|stored| {
             stored.roles.follow(&stored.table);
             if forgets {
-                stored.roles = without_history(&stored.roles);
+                stored.roles = without_remote_holders(&stored.roles);
             }
         })
     }
@@ -225,11 +225,9 @@ impl World {
     }
 }
 
-/// Returns roles in which no container knows why it waits.
-fn without_history(roles: &Roles) -> Roles {
+/// Returns roles that remember no holder of another host.
+fn without_remote_holders(roles: &Roles) -> Roles {
     let mut encoded = json!(roles);
-    for own in encoded["containers"].as_object_mut().into_iter().flat_map(|containers| containers.values_mut()) {
-        own["history"] = json!({"served": "never"});
-    }
-    serde_json::from_value(encoded).expect("only a history has changed")
+    encoded["remote_holders"] = json!([]);
+    serde_json::from_value(encoded).expect("only a list has changed")
 }
