@@ -137,11 +137,11 @@ pub fn check_merge(state: &State, me: NodeId, draft: NetworkId, network: &Networ
 }
 
 fn folder_refusal(state: &State, network: &Network, other: &Endpoint, folder: &str) -> Rejection {
+    let node = state.nodes.get(&other.node).map_or("?", |node| &node.name);
     let message = format!(
-        "network {} may belong to another project: {} comes from a folder with the same name as {folder}, but with \
-         another path",
-        network.name,
-        super::workloads::describe(state, other)
+        "network {} may belong to another project: container {} on node {node} comes from a folder with the same name \
+         as {folder}, but with another path",
+        network.name, other.name
     );
     Rejection::new(Reason::NetworkInUse, message, folder_fix("here", network))
 }
