@@ -63,9 +63,9 @@ fn an_upgrade_of_old_daemons_loses_no_ping_no_role_and_no_port_and_lists_its_ste
         }
         pingers.into_iter().try_for_each(|pinger| pinger.lost_nothing(20).map(drop))?;
 
-        for host in 0..2 {
+        for (host, address) in store_addresses.iter().enumerate() {
             cluster.engine(host).docker(&format!("restart -t 0 {STORE}"))?;
-            reaches(cluster, 0, "client", store_addresses[host])?;
+            reaches(cluster, 0, "client", *address)?;
         }
         resolves(&client, "store", &store_addresses)?;
 

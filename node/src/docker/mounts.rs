@@ -59,6 +59,7 @@ pub(super) async fn of_socket(engine: &Path, socket: &Path) -> Vec<SocketMount> 
 
 /// Looks at the sources of mounts. A source that does not answer in time counts as invisible.
 pub(crate) async fn sources(paths: Vec<PathBuf>) -> Vec<MountSource> {
+    let paths: Vec<String> = paths.iter().map(|path| path.to_string_lossy().into_owned()).collect();
     let invisible: Vec<MountSource> =
         paths.iter().map(|path| MountSource { path: path.clone(), is_folder: None, birth: None }).collect();
     if paths.is_empty() {
@@ -69,7 +70,7 @@ pub(crate) async fn sources(paths: Vec<PathBuf>) -> Vec<MountSource> {
     timeout(SOURCE_TIMEOUT, spawn_blocking(read)).await.ok().and_then(Result::ok).unwrap_or(invisible)
 }
 
-fn source(path: PathBuf) -> MountSource {
+fn source(path: String) -> MountSource {
     let found = fs::metadata(&path).ok();
     let birth = found.as_ref().and_then(|found| found.created().ok()?.duration_since(UNIX_EPOCH).ok());
 

@@ -104,14 +104,14 @@ fn marked_on(state: &State, network: NetworkId) -> Vec<Marked<'_>> {
     marked.collect()
 }
 
-/// Returns a container of another host, unless the network has a container from the folder with this digest. On one
-/// host, Compose itself takes two folders with one name for one project.
+/// Returns a container of another host, unless the network has a container of this host, or one from the folder with
+/// this digest. On one host, Compose itself takes two folders with one name for one project.
 fn of_other_folder<'a>(state: &'a State, me: NodeId, network: NetworkId, digest: &str) -> Option<&'a Endpoint> {
     let marked = marked_on(state, network);
-    if marked.iter().any(|own| own.digest == digest) {
+    if marked.iter().any(|own| own.digest == digest || own.endpoint.node == me) {
         return None;
     }
-    marked.iter().map(|other| other.endpoint).find(|other| other.node != me)
+    marked.first().map(|other| other.endpoint)
 }
 
 /// Checks that a new container of node `me` comes from the same folder as the network's other containers.

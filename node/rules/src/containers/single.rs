@@ -44,7 +44,7 @@ pub(crate) use self::namesakes::{SHARED_NAME_CURE, shared_name_of};
 pub(crate) use self::reasons::overlaps;
 pub use self::reasons::{WaitReason, notices, sort_by_reason};
 pub use self::removal::RemovedContainer;
-pub(crate) use self::rival::{FirstSeen, add_role, has_label, rival_among, waiting_for};
+pub(crate) use self::rival::{Earlier, FirstSeen, add_role, has_label, rival_among, waiting_for};
 pub use self::rival::{Rival, has_role, is_guarded, losers, may_serve, waits};
 pub use self::roles::Roles;
 pub use self::round::{RivalList, Round};

@@ -81,7 +81,7 @@ fn container(name: &str, text: &str) -> RunningContainer {
 }
 
 /// Returns the start of a container on a network of the engine's own resolver.
-fn started(network: &str, container: RunningContainer) -> DetailChanges {
+pub(super) fn started(network: &str, container: RunningContainer) -> DetailChanges {
     let RunningContainer { id, name, .. } = container.clone();
     let endpoint = EndpointDetails {
         engine_id: format!("e-{name}"),

@@ -1,17 +1,16 @@
 //! The mounts of a container that can have data. Such a container has a [role](super::single) without any label.
 
-use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use pontoon_model::object::Labels;
 use pontoon_proto::value::switch;
 
+use super::compose;
 use super::labels::keys::REPLICAS_LABEL;
-use super::{compose, generated};
 
 /// Key of a label that the daemon gives to a container with a writable volume. The value is the container's [`group`].
 pub const DATA_LABEL: &str = "data.pontoon";
-/// Key of a label with the paths of the mounts that outlast the container, as JSON. The label stays on its host.
+/// Key of a label with the paths of the named volumes, as JSON. The label stays on its host.
 const LASTING_LABEL: &str = "lasting.pontoon";
 
 /// Folders of a host with sockets, devices and the kernel's files.
@@ -25,7 +24,7 @@ const ANONYMOUS_NAME_LENGTH: usize = 64;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MountSource {
     /// Path on the host.
-    pub path: PathBuf,
+    pub path: String,
     /// `None`: the daemon does not see the path. Docker creates a missing folder only during the start.
     pub is_folder: Option<bool>,
     /// Birth time since the Unix epoch, if the file system has one.
@@ -49,15 +48,14 @@ pub fn group(labels: &Labels, name: &str) -> String {
 /// Adds the facts about its writable mounts to the labels of a container. A single file is mostly a configuration
 /// without `:ro`, and does not count as a volume.
 pub fn add_mounts(labels: &mut Labels, name: &str, sources: &[MountSource]) {
-    if sources.iter().any(|source| source.is_folder != Some(false)) {
+    let with_data: Vec<&MountSource> = sources.iter().filter(|source| source.is_folder != Some(false)).collect();
+    if !with_data.is_empty() {
         add_mark(labels, name);
     }
 
-    // A path that the daemon cannot see would later pass for a deleted volume. So would a path through the engine's
-    // process, which the daemon uses at a boot.
-    let is_visible = |source: &MountSource| source.is_folder.is_some() && !source.path.starts_with("/proc");
-    let lasting = sources.iter().filter(|source| !is_anonymous(&source.path));
-    let paths: Option<Vec<&Path>> = lasting.map(|source| is_visible(source).then_some(&*source.path)).collect();
+    let lasting = with_data.into_iter().filter(|source| !is_anonymous(&source.path));
+    let paths: Option<Vec<&String>> =
+        lasting.map(|source| absence_is_deletion(source).then_some(&source.path)).collect();
 
     labels.remove(LASTING_LABEL);
     if let Some(text) = paths.and_then(|paths| serde_json::to_string(&paths).ok()) {
@@ -65,22 +63,33 @@ pub fn add_mounts(labels: &mut Labels, name: &str, sources: &[MountSource]) {
     }
 }
 
-/// Adds [`DATA_LABEL`] to the labels of a container with data, unless the container is a replica or can have no copy.
+/// Adds [`DATA_LABEL`] to the labels of a container with data, unless the container is a replica.
 pub fn add_mark(labels: &mut Labels, name: &str) {
-    if !is_replica(labels) && !generated::is_random(name) {
+    if !is_replica(labels) {
         labels.insert(DATA_LABEL.to_owned(), group(labels, name));
     }
 }
 
-/// Returns the paths at which the data of a container outlasts the container; `None` if they are unknown.
-pub(super) fn lasting_paths(labels: &Labels) -> Option<Vec<PathBuf>> {
+/// Returns the paths without which the data of a removed container is gone; `None` if no path can prove that.
+pub(super) fn lasting_paths(labels: &Labels) -> Option<Vec<String>> {
     serde_json::from_str(labels.get(LASTING_LABEL)?).ok()
 }
 
-/// Returns whether a path is `…/volumes/ID/_data`. No later container gets such a volume, unless it is recreated.
-fn is_anonymous(path: &Path) -> bool {
-    let name = path.parent().and_then(Path::file_name).unwrap_or_default().as_encoded_bytes();
-    path.ends_with("_data") && name.len() == ANONYMOUS_NAME_LENGTH && name.iter().all(u8::is_ascii_hexdigit)
+/// Returns whether the absence of a path would prove that the data is gone. That holds for a volume of the engine, but a
+/// user can move or unmount a folder. At a boot, the daemon sees volumes only through the engine's process.
+fn absence_is_deletion(source: &MountSource) -> bool {
+    source.is_folder.is_some() && volume_name(&source.path).is_some() && !source.path.starts_with("/proc/")
+}
+
+/// Returns the name in a path such as `/var/lib/docker/volumes/NAME/_data`.
+fn volume_name(path: &str) -> Option<&str> {
+    path.strip_suffix("/_data")?.rsplit('/').next()
+}
+
+/// Returns whether a path is that of an anonymous volume. After a removal, no container gets such a volume again.
+fn is_anonymous(path: &str) -> bool {
+    let is_id = |name: &str| name.len() == ANONYMOUS_NAME_LENGTH && name.bytes().all(|byte| byte.is_ascii_hexdigit());
+    volume_name(path).is_some_and(is_id)
 }
 
 /// Returns whether the labels mark a container as one of several replicas, each with data of its own.

@@ -19,7 +19,7 @@ use super::labels::meaning::check_level;
 use super::labels::values::ContainerLabels;
 use super::labels::{allow, limits};
 use super::published::LOST_LABEL;
-use super::single::FirstSeen;
+use super::single::{Earlier, FirstSeen};
 use super::volumes::DATA_LABEL;
 use super::{compose, projects, single};
 use crate::cluster::notice::Notice;
@@ -120,8 +120,8 @@ fn workload_with_notes(
     notes: &mut BTreeSet<Notice>,
 ) -> Workload {
     let RunningContainer { id, name, aliases, stopping, .. } = container;
-    let earlier = state.workload(endpoint);
-    let needed = reported_labels(state, endpoint.network, container, earlier, used_keys, first_seen, notes);
+    let earlier = Earlier { reported: state.workload(endpoint), first_seen };
+    let needed = reported_labels(state, endpoint.network, container, earlier, used_keys, notes);
 
     // Other hosts need to know of the stop signal only for a backend.
     let selects = |service: &VirtualService| service.selector.matches(name, aliases, &needed);
@@ -134,7 +134,7 @@ fn workload_with_notes(
 #[doc(hidden)]
 pub fn first_labels(state: &State, network: NetworkId, container: &RunningContainer) -> Labels {
     let used = used_keys(state);
-    reported_labels(state, network, container, None, used.get(&network), FirstSeen::AtStart, &mut BTreeSet::new())
+    reported_labels(state, network, container, Earlier::default(), used.get(&network), &mut BTreeSet::new())
 }
 
 /// Returns the labels for the workload of a container, and adds the notes about its labels without effect.
@@ -142,9 +142,8 @@ fn reported_labels(
     state: &State,
     network: NetworkId,
     container: &RunningContainer,
-    earlier: Option<&Workload>,
+    earlier: Earlier<'_>,
     used_keys: Option<&BTreeSet<String>>,
-    first_seen: FirstSeen,
     notes: &mut BTreeSet<Notice>,
 ) -> Labels {
     let RunningContainer { name, labels, .. } = container;
@@ -163,7 +162,7 @@ fn reported_labels(
     if state.has_level(BLOCKS) {
         let network_id = network;
         let network = state.networks.get(&network).map_or("", |network| &network.name);
-        single::add_role(&mut needed, container, network, earlier, first_seen);
+        single::add_role(&mut needed, container, network, earlier);
         keep_marks(state, network_id, &container.id, &mut needed);
     }
 

@@ -1,5 +1,6 @@
 //! Ends the role of a removed container when its volumes are gone.
 
+use std::fs;
 use std::time::Duration;
 
 use pontoon_rules::containers::single::RemovedContainer;
@@ -46,5 +47,5 @@ fn removed(member: &Member) -> Vec<RemovedContainer> {
 
 /// Blocks. A path with any other error than its absence counts as present.
 fn has_no_data(container: &RemovedContainer) -> bool {
-    container.paths.iter().all(|path| path.try_exists().is_ok_and(|exists| !exists))
+    container.paths.iter().all(|path| fs::exists(path).is_ok_and(|exists| !exists))
 }

@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -229,8 +228,8 @@ impl Host {
 }
 
 /// Returns the path of a copy's volume.
-pub(super) fn volume_path(copy: usize) -> PathBuf {
-    format!("/volumes/{copy}").into()
+pub(super) fn volume_path(copy: usize) -> String {
+    format!("/volumes/{copy}/_data")
 }
 
 fn address(number: u64) -> Ipv4Addr {

@@ -106,11 +106,16 @@ impl<'a> Contest<'a> {
             return displaced;
         }
 
+        let mut own = self.own.clone();
+        if self.rivals.iter().any(|rival| self.entries.iter().any(|entry| rival.ties_with(entry))) {
+            own.suspend();
+            return own;
+        }
+
         // An earlier holder stops serving when the row of this container arrives.
         let still_serves = |rival: &Rival| rival.role.phase == Phase::Serving && !rival.role.is_unmanaged();
         let is_contested = self.rivals.iter().any(|rival| self.has_answered(rival.node) && still_serves(rival));
 
-        let mut own = self.own.clone();
         if is_contested || own.role.phase == Phase::Serving && own.excused.is_empty() {
             return own;
         }

@@ -42,6 +42,8 @@ impl Roles {
             for (name, own) in self.containers.iter_mut().filter(|(_, own)| own.role.phase.holds()) {
                 if own.as_rivals(name, me).any(|own| holder.displaces(&own)) {
                     give_way(own, &holder, Served::Unknown);
+                } else if own.as_rivals(name, me).any(|own| holder.ties_with(&own)) {
+                    own.suspend();
                 }
             }
         }

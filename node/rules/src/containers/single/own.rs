@@ -1,7 +1,6 @@
 //! A container of this host with a role.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
 
 use pontoon_model::id::{NetworkId, NodeId};
 use pontoon_model::time::Timestamp;
@@ -46,9 +45,9 @@ pub(super) struct OwnContainer {
     /// The engine's id of the container that has served without any decision. Its successors get a decision.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) exempt: Option<String>,
-    /// Paths at which the data outlasts the container. `None`: the paths are unknown, so the data may always exist.
+    /// Paths without which the data of the removed container is gone. `None`: the data may always exist.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) lasting_paths: Option<Vec<PathBuf>>,
+    pub(super) lasting_paths: Option<Vec<String>>,
     /// True if the container has lost its role to a message or a row that did not yet tell whether the rival serves. A
     /// cut can deliver either long after the rival has begun.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -116,6 +115,12 @@ impl OwnContainer {
 
     fn generation_missed_by(&self, node: NodeId) -> Option<u64> {
         self.untold.get(&node.0).or(self.untold.get(&FORMER_NODES)).copied()
+    }
+
+    /// Closes a holder that ties with another holder. It serves again after a choice, or after the end of the other role.
+    pub(super) fn suspend(&mut self) {
+        self.role.phase = Phase::Confirming;
+        self.excused.clear();
     }
 
     /// Lets the container wait until a user chooses it.

@@ -43,12 +43,16 @@ impl WaitReason {
         let node = node_name(state, own.node);
 
         let is_ahead = |rival: &Rival| match own.role.phase.holds() {
-            true => rival.displaces(&own),
+            true => rival.displaces(&own) || rival.ties_with(&own),
             false => rival.role.phase.holds() && rival.competes_with(&own),
         };
         let holder = Rival::all(state).filter(is_ahead).max_by(|a, b| a.rank().cmp(&b.rank()));
         let history = own.history(state).unwrap_or_default();
         let (why, cure) = match &holder {
+            Some(holder) if holder.ties_with(&own) => (
+                format!("{} on {} has served without knowing of it", holder.container, node_name(state, holder.node)),
+                "neither copy serves until you choose one".to_owned(),
+            ),
             Some(holder) => because_of(state, holder, &history, dead),
             None => without_holder(state, own.role.phase, &history),
         };
@@ -84,23 +88,27 @@ impl Roles {
     pub fn refusal(&self, name: &str, round: &Round<'_>) -> Option<Notice> {
         let own = self.containers.get(name)?;
 
-        let other_copy = if let Some(incumbent) = self.incumbent_against(name, round) {
-            state_of(&incumbent, round)
-        } else if own.role.is_implied && own.role.phase == Phase::Waiting {
-            let contest = Contest::new(name, own, &self.known_holders(round.me), round);
-            contest.holder().map_or_else(|| past_of(&own.history, round.state), |holder| state_of(holder, round))
-        } else {
+        let incumbent = self.incumbent_against(name, round);
+        if incumbent.is_none() && !(own.role.is_implied && own.role.phase == Phase::Waiting) {
             return None;
-        };
+        }
 
+        let contest = Contest::new(name, own, &self.known_holders(round.me), round);
+        let holder = incumbent.as_ref().or(contest.holder());
+        let other_copy = holder.map_or_else(|| past_of(&own.history, round.state), |holder| state_of(holder, round));
+
+        let first_fix = match holder.is_some_and(|holder| holder.role.group != own.role.group) {
+            true => "for an unrelated project, give the service another name, or a container_name",
+            false => "start only the other copy, as with Compose profiles",
+        };
         let choice = ShellCommand::new("pontoon choose").arg(name);
         let me = node_name(round.state, round.me);
+
         Some(Notice::new(
             format!("container {name} has a writable volume, and {other_copy}, so clients would get different data"),
             format!(
-                "start only the other copy, as with Compose profiles; if each copy may have data of its own, give each \
-                 the label {REPLICAS_LABEL}=true; only if the volume on {me} has the right data, run {choice} there, \
-                 and create the container again"
+                "{first_fix}; if each copy may have data of its own, give each the label {REPLICAS_LABEL}=true; to cut \
+                 the other copy off and use only the data on {me}, run {choice} there, and create the container again"
             ),
         ))
     }
@@ -125,7 +133,7 @@ fn state_of(holder: &Rival, round: &Round<'_>) -> String {
         }
         Some(endpoint) if endpoint.is_up() => format!("{copy} runs"),
         Some(_) => format!("{copy} is only stopped"),
-        None => format!("{copy} keeps its place while its volume exists"),
+        None => format!("{copy} was removed, but its data may still exist"),
     }
 }
 
@@ -161,10 +169,9 @@ fn without_holder(state: &State, phase: Phase, history: &History) -> (String, St
             "it may have lost its role to another copy, and so may have older data".to_owned(),
             "start the copy that has served last".to_owned(),
         ),
-        _ if phase == Phase::Waiting => (
-            "another copy has served, and its removal has not deleted its volume for certain".to_owned(),
-            "start that copy again".to_owned(),
-        ),
+        _ if phase == Phase::Waiting => {
+            ("another copy has served, and its data may still exist".to_owned(), "start that copy again".to_owned())
+        }
         _ => ("a host that may have taken over has not answered".to_owned(), OTHER_HOSTS_CURE.to_owned()),
     }
 }

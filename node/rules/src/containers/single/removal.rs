@@ -1,7 +1,5 @@
 //! The role of a removed container. `compose down` leaves the data, so the role lasts as long as the volumes do.
 
-use std::path::PathBuf;
-
 use pontoon_model::time::Timestamp;
 
 use super::history::Served;
@@ -23,7 +21,7 @@ pub struct RemovedContainer {
     /// Name of the container.
     pub name: String,
     /// The role ends when none of these paths exists.
-    pub paths: Vec<PathBuf>,
+    pub paths: Vec<String>,
 }
 
 impl Roles {
@@ -31,10 +29,8 @@ impl Roles {
     pub fn note_paths(&mut self, container: &RunningContainer) {
         let own = self.containers.get_mut(&container.name).filter(|own| own.id.as_ref() == Some(&container.id));
 
-        if let Some(own) = own
-            && let Some(paths) = volumes::lasting_paths(&container.labels.effective)
-        {
-            own.lasting_paths = Some(paths);
+        if let Some(own) = own {
+            own.lasting_paths = volumes::lasting_paths(&container.labels.effective);
         }
     }
 
@@ -45,7 +41,8 @@ impl Roles {
         }
     }
 
-    /// Returns the removed containers whose role can end. A successor that has yet to start keeps the role of its name.
+    /// Returns the removed containers whose role can end. A successor that has yet to start keeps the role of its name,
+    /// and a successor with the label `pontoon.replicas` ends it.
     pub fn removed(&self, details: &Details, table: &Table) -> Vec<RemovedContainer> {
         let containers = details.containers();
         let exists = |name: &str, own: &OwnContainer| {
@@ -54,12 +51,17 @@ impl Roles {
                 || has_row(table, name, own)
         };
 
+        let is_replica = |name: &str| {
+            let mut running = details.endpoints().map(|endpoint| &endpoint.container);
+            running.any(|other| other.name == name && volumes::is_replica(&other.labels.effective))
+        };
+
         let mut missing: Vec<_> = self.containers.iter().filter(|(name, own)| !exists(name, own)).collect();
         missing.sort_by_key(|(_, own)| std::cmp::Reverse(end_of_service(own)));
 
         let mut removed = Vec::new();
         for (position, (name, own)) in missing.into_iter().enumerate() {
-            let is_forgotten = own.role.is_implied && position >= MAX_REMOVED_HOLDERS;
+            let is_forgotten = is_replica(name) || own.role.is_implied && position >= MAX_REMOVED_HOLDERS;
             let paths =
                 if own.role.phase.holds() && !is_forgotten { own.lasting_paths.clone() } else { Some(Vec::new()) };
             removed.extend(paths.map(|paths| RemovedContainer { name: name.clone(), paths }));

@@ -17,10 +17,10 @@ use serde::{Deserialize, Serialize};
 use super::history::{HISTORY_LABEL, History};
 use super::names::{NAMES_LABEL, Names};
 use super::volumes::{EMPTY_LABEL, VOLUMES_LABEL};
-use crate::containers::compose;
 use crate::containers::facts::RunningContainer;
 use crate::containers::labels::keys::SINGLE_LABEL;
 use crate::containers::volumes::{self, DATA_LABEL};
+use crate::containers::{compose, generated};
 
 /// Key of the label of a workload that has the container's [`Role`]. Older daemons store the label like any other, and
 /// would warn of a key that begins with `pontoon.`.
@@ -70,7 +70,7 @@ pub(super) struct Role {
     pub(super) phase: Phase,
     /// Grows with each new holder. A container that does not hold the role has the highest generation that it has seen.
     pub(super) generation: u64,
-    /// Compose project and service, or else the name of the container.
+    /// `PROJECT/SERVICE` of Compose, or else the name of the container. A container with a random name has `/ALIAS`.
     pub(super) group: String,
     /// True if the container has the role only because of its volumes, and lacks the label `pontoon.single`.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
@@ -223,11 +223,18 @@ impl Rival {
         (self.role.generation, Reverse(self.node), Reverse(&self.container))
     }
 
-    /// Returns whether another holder must give way to this holder. Two hosts with one generation took the role without
-    /// hearing each other. No state tells which data is meant, so each gives way.
+    /// Returns whether another holder must give way to this holder. Only on one host does the name break a tie.
     pub(super) fn outranks(&self, other: &Self) -> bool {
-        let is_tie = self.role.generation == other.role.generation && self.node != other.node;
-        is_tie || self.rank() > other.rank()
+        self.role.generation > other.role.generation || self.node == other.node && self.rank() > other.rank()
+    }
+
+    /// Returns whether two hosts have taken the role without hearing each other. No state tells which data is meant, so
+    /// both containers keep their claim, and neither serves.
+    pub(super) fn ties_with(&self, other: &Self) -> bool {
+        let is_equal = self.role.generation == other.role.generation && self.node != other.node;
+        let both_hold = self.role.phase.holds() && other.role.phase.holds();
+
+        is_equal && both_hold && !self.role.is_unmanaged() && self.competes_with(other)
     }
 
     /// Returns whether this container has taken the role from another container.
@@ -268,7 +275,7 @@ pub fn waits(state: &State, endpoint: &Endpoint) -> bool {
 
     match own.role.phase {
         // The row of a host that was away still says that its container serves.
-        Phase::Serving => own.claimants(state).any(|rival| rival.displaces(&own)),
+        Phase::Serving => own.claimants(state).any(|rival| rival.displaces(&own) || rival.ties_with(&own)),
         // Podman tells the mounts only after the start, and the first round must not interrupt such a container.
         Phase::New if own.role.is_implied => own.claimants(state).next().is_some(),
         Phase::New | Phase::Waiting | Phase::Confirming => true,
@@ -306,32 +313,52 @@ pub(crate) fn rival_among<'a>(
     others.find(|other| Rival::of(state, other).is_some_and(|rival| rival.competes_with(&own)))
 }
 
+/// Returns the group of a container. Clients call a container with a random name by an alias, and without one it has
+/// no copy.
+fn group_of(RunningContainer { name, aliases, labels, .. }: &RunningContainer) -> Option<String> {
+    let labels = &labels.effective;
+    if asks_for_role(labels) || !generated::is_random(name) {
+        return Some(volumes::group(labels, name));
+    }
+
+    // A job of podman-compose has a random name, and the labels of its service.
+    let alias = aliases.iter().filter(|alias| *alias != name && compose::group(labels).is_none()).min()?;
+    Some(format!("/{alias}"))
+}
+
 /// The moment at which the daemon learns the labels and the mounts of a container.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) enum FirstSeen {
     /// The container starts, or podman has just described its start.
+    #[default]
     AtStart,
     /// The container may have run for long, as at an upgrade.
     Running,
 }
 
+/// The daemon's knowledge of a container before a report.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Earlier<'a> {
+    /// The workload of the latest report.
+    pub(crate) reported: Option<&'a Workload>,
+    pub(crate) first_seen: FirstSeen,
+}
+
 /// Adds the role to the labels that a host reports for a container on a network. Only [`super::Roles`] changes a
-/// `reported` role and its history.
-pub(crate) fn add_role(
-    needed: &mut Labels,
-    container: &RunningContainer,
-    network: &str,
-    reported: Option<&Workload>,
-    first_seen: FirstSeen,
-) {
+/// reported role and its history.
+pub(crate) fn add_role(needed: &mut Labels, container: &RunningContainer, network: &str, earlier: Earlier<'_>) {
+    let Earlier { reported, first_seen } = earlier;
     let labels = &container.labels.effective;
+
     let written = [ROLE_LABEL, NAMES_LABEL, HISTORY_LABEL, VOLUMES_LABEL, EMPTY_LABEL, DATA_LABEL];
     needed.retain(|key, _| !written.contains(&key.as_str()));
-    if !is_guarded(&container.aliases, labels) {
-        return;
+    let Some(group) = group_of(container).filter(|_| is_guarded(&container.aliases, labels)) else { return };
+
+    if labels.contains_key(DATA_LABEL) {
+        needed.insert(DATA_LABEL.to_owned(), group.clone());
     }
 
-    let mut role = Role::undecided(volumes::group(labels, &container.name), !asks_for_role(labels));
+    let mut role = Role::undecided(group, !asks_for_role(labels));
     if let Some(reported) = reported.and_then(Role::of) {
         role = role.with_progress_of(&reported);
     } else if role.is_implied && first_seen == FirstSeen::Running {
@@ -340,7 +367,7 @@ pub(crate) fn add_role(
 
     needed.insert(ROLE_LABEL.to_owned(), role.to_string());
     needed.insert(NAMES_LABEL.to_owned(), Names::new(container, network).to_string());
-    for key in [VOLUMES_LABEL, EMPTY_LABEL, DATA_LABEL] {
+    for key in [VOLUMES_LABEL, EMPTY_LABEL] {
         needed.extend(labels.get(key).map(|value| (key.to_owned(), value.clone())));
     }
 

@@ -19,7 +19,7 @@ use pontoon_model::workload::Workload;
 use proptest::prelude::*;
 
 use super::rival::ROLE_LABEL;
-use super::{FirstSeen, Rival, RivalList, Roles, Round, add_role, losers, notices, waiting_for, waits};
+use super::{Earlier, Rival, RivalList, Roles, Round, add_role, losers, notices, waiting_for, waits};
 use crate::cluster::hosts::{Outage, Outages};
 use crate::containers::details::{ContainerDetails, Details};
 use crate::containers::facts::RunningContainer;
@@ -118,8 +118,7 @@ impl Hosts {
             &mut labels,
             &RunningContainer { name: name.to_owned(), labels: all, ..Default::default() },
             "net1",
-            None,
-            FirstSeen::AtStart,
+            Earlier::default(),
         );
 
         self.own_rows(id).retain(|row| row.endpoint.name != name);
@@ -303,8 +302,11 @@ fn two_first_starts_on_both_sides_of_a_cut_both_wait_for_a_choice() {
     hosts.host(1).side = 0;
     hosts.settle();
     assert_eq!(hosts.serving(), [0; 0]);
+    assert!(hosts.warnings(1).contains("neither copy serves until you choose one"), "{}", hosts.warnings(1));
 
-    hosts.choose_named(2, "db");
+    // The deletion of one copy leaves the role to the other copy, and not to a new one.
+    hosts.remove(1, "db");
+    hosts.start(1);
     assert_eq!(hosts.serving(), [2]);
 }
 
@@ -579,7 +581,7 @@ fn a_copy_waits_for_a_silent_holder_whose_row_is_gone() {
     hosts.host(2).outage = Some(Outage::HostDown);
     hosts.start_cache(3);
 
-    let expected = "container db on node1 waits (pontoon.single), because another copy has served, and its removal";
+    let expected = "container db on node1 waits (pontoon.single), because another copy has served, and its data";
     assert!(hosts.warnings(1).starts_with(expected), "{}", hosts.warnings(1));
 }
 
@@ -718,7 +720,7 @@ fn a_reported_role_follows_the_group_of_its_container() {
     let labels = Arc::new(ContainerLabels { effective: needed.clone(), inherited: Vec::new() });
     let container = RunningContainer { name: "renamed".into(), labels, ..Default::default() };
 
-    add_role(&mut needed, &container, "net1", reported.as_ref(), FirstSeen::AtStart);
+    add_role(&mut needed, &container, "net1", Earlier { reported: reported.as_ref(), ..Earlier::default() });
     assert_eq!(needed[ROLE_LABEL], "serving 1 renamed");
 }
 

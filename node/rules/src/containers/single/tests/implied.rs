@@ -68,7 +68,7 @@ fn a_second_copy_does_not_start_while_the_first_one_has_data() {
 
     hosts.own_rows(2).clear();
     hosts.settle();
-    assert_refused(hosts.up(1), "while its volume exists");
+    assert_refused(hosts.up(1), "its data may still exist");
 
     hosts.host(2).outage = Some(Outage::HostDown);
     assert_refused(hosts.up(1), "does not answer");
@@ -208,20 +208,57 @@ fn a_holder_does_not_join_a_network_on_which_another_container_has_its_role() {
 }
 
 #[test]
-fn a_role_outlasts_its_container_only_for_visible_mounts_that_are_not_anonymous() {
+fn a_role_outlasts_its_container_until_its_named_volumes_are_gone_and_for_good_with_a_folder() {
     let source = |path: &str, is_folder| MountSource { path: path.into(), is_folder, birth: None };
     let anonymous = format!("/var/lib/docker/volumes/{}/_data", "a".repeat(64));
 
     for (mount, has_data, lasting) in [
-        (source("/srv/db", Some(true)), true, Some(1)),
+        (source("/var/lib/docker/volumes/data/_data", Some(true)), true, Some(1)),
+        (source("/srv/db", Some(true)), true, None),
         (source(&anonymous, Some(true)), true, Some(0)),
-        (source("/srv/hidden", None), true, None),
-        (source("/etc/app.conf", Some(false)), false, Some(1)),
+        (source("/hidden/volumes/data/_data", None), true, None),
+        (source("/etc/app.conf", Some(false)), false, Some(0)),
     ] {
         let mut labels = Labels::new();
         add_mounts(&mut labels, "db", std::slice::from_ref(&mount));
 
         assert_eq!(labels.contains_key(volumes::DATA_LABEL), has_data, "{mount:?}");
         assert_eq!(volumes::lasting_paths(&labels).map(|paths| paths.len()), lasting, "{mount:?}");
+    }
+}
+
+#[test]
+fn containers_with_random_names_are_copies_if_they_have_one_alias() {
+    let group = |name: &str, aliases: &[&str]| {
+        let mut effective = Labels::new();
+        add_mounts(&mut effective, name, &sources(&[1]));
+
+        let labels = Arc::new(ContainerLabels { effective, inherited: Vec::new() });
+        let aliases = aliases.iter().map(|alias| (*alias).to_owned()).collect();
+        let container = RunningContainer { name: name.to_owned(), aliases, labels, ..Default::default() };
+
+        let mut needed = Labels::new();
+        add_role(&mut needed, &container, "net1", Earlier::default());
+        needed.remove(ROLE_LABEL)
+    };
+
+    assert_eq!(group("gifted_sanderson", &["db"]).as_deref(), Some("new 0 /db"));
+    assert_eq!(group("gifted_sanderson", &[]), None);
+    assert_eq!(group("member1", &["db"]).as_deref(), Some("new 0 member1"));
+}
+
+#[test]
+fn a_successor_that_is_a_replica_ends_the_role() {
+    let mut hosts = Hosts::new(1);
+    hosts.up(1);
+
+    for (value, ends) in [("true", true), ("false", false)] {
+        let effective = labels(&[("pontoon.replicas", value)]);
+        let labels = Arc::new(ContainerLabels { effective, inherited: Vec::new() });
+        let container = RunningContainer { name: "shop-db-1".to_owned(), labels, ..Default::default() };
+
+        let mut details = Details::default();
+        details.apply(crate::containers::tests::started("net1", container));
+        assert_eq!(hosts.hosts[&1].roles.removed(&details, &Table::default()).len(), usize::from(ends));
     }
 }

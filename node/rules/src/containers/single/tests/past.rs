@@ -85,7 +85,7 @@ impl Hosts {
 /// Returns folders with these birth times, in seconds.
 pub(super) fn sources(births: &[u64]) -> Vec<MountSource> {
     let source = |birth: &u64| MountSource {
-        path: format!("/srv/{birth}").into(),
+        path: format!("/volumes/{birth}/_data"),
         is_folder: Some(true),
         birth: Some(Duration::from_secs(*birth)),
     };
