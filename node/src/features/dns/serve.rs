@@ -141,7 +141,10 @@ impl ContainerDns {
             // An unknown name with a dot is external, unless the name ends with `.NETWORK`.
             let has_network = aliases(&member.view(), endpoints, name).len() > endpoints.len();
             let is_external = first.records.is_none() && name.contains('.') && !has_network;
-            return if is_external { Ok(first) } else { Err(Unreported) };
+
+            // No report is on its way from an engine that has never answered.
+            let is_final = first.records.is_some() && !member.local_endpoints.details().has_answered();
+            return if is_external || is_final { Ok(first) } else { Err(Unreported) };
         };
 
         let lookup = self.lookups.look_up_with(query, endpoints, &stored);
