@@ -215,7 +215,8 @@ fn a_voter_without_its_data_folder_counts_for_no_majority() -> Result<()> {
         cluster.daemon(third).kill9()?;
         let data = cluster.daemon(follower).data_dir();
         fs::rename(&data, cluster.file("original"))?;
-        copy(&cluster.file("original"), &data)?;
+        copy(&cluster.file("original"), &cluster.file("copy"))?;
+        fs::rename(cluster.file("copy"), &data)?;
         let error = cluster.cli(leader).refused("network create uncertain")?;
         ensure!(["UNKNOWN_OUTCOME", "NO_QUORUM"].contains(&error.reason.as_str()), "{error}");
 

@@ -49,7 +49,7 @@ fn project(cluster: &Cluster, host: usize, name: &str) -> Result<Project> {
         "user": "101",
         "command": ["sh", "-c", SERVER],
         "stop_signal": "SIGTERM",
-        "volumes": [format!("{folder}:/opt"), format!("{folder}/lib64:/lib64"), format!("{folder}/usr/lib:/usr/lib")],
+        "volumes": [format!("{folder}:/opt:ro"), format!("{folder}/lib64:/lib64:ro"), format!("{folder}/usr/lib:/usr/lib:ro")],
         "tmpfs": ["/var/lib/nginx:mode=1777"],
         "healthcheck": { "test": ["CMD", "test", "-e", "/var/lib/nginx/pid"], "interval": "3s" },
         "labels": { "pontoon.service": "web", "pontoon.publish": "443:8080/tcp" },

@@ -69,7 +69,7 @@ fn nginx(cluster: &Cluster, name: &str, server: &str) -> Result<Value> {
         "user": "101",
         "command": ["sh", "-c", format!("until /opt/bin/nginx -e stderr -c /opt/{name}.conf; do sleep 0.2; done")],
         "stop_signal": "SIGKILL",
-        "volumes": [format!("{folder}:/opt"), format!("{folder}/lib64:/lib64"), format!("{folder}/usr/lib:/usr/lib")],
+        "volumes": [format!("{folder}:/opt:ro"), format!("{folder}/lib64:/lib64:ro"), format!("{folder}/usr/lib:/usr/lib:ro")],
         // At a restart, Docker 20.10 drops the mode of a tmpfs, but keeps its owner.
         "tmpfs": ["/var/lib/nginx:uid=101"],
     }))
