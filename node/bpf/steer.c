@@ -60,7 +60,7 @@ SEC("sk_lookup") int steer(struct bpf_sk_lookup *ctx) {
     if (ctx->family != AF_INET || ctx->local_ip4 != DOCKER)
         return SK_PASS;
     __u32 *port = map_lookup(&PORTS, &key);
-    if (ctx->remote_ip4 == ONWARD || !port || ctx->local_port < FIRST_RANDOM_PORT)
+    if (ctx->remote_ip4 == ONWARD || !port || (*port != ctx->local_port && ctx->local_port < FIRST_RANDOM_PORT))
         return SK_PASS;
     // A restarted engine has a resolver on new ports, which must not answer before the daemon has found it.
     if (*port == ctx->local_port && select_socket(ctx, key))
