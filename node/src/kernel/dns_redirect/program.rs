@@ -50,7 +50,7 @@ static SINK_SOCKET: LazyLock<Option<UdpSocket>> = LazyLock::new(|| {
     UdpSocket::bind((Ipv4Addr::LOCALHOST, 0)).inspect_err(failed).ok()
 });
 
-/// BPF program, attached to a namespace. A pinned program stays until [`Program::unpin`]. Another program is detached when
+/// BPF program, attached to a namespace. A pinned program stays until `unpin`. Another program is detached when
 /// this value is dropped.
 #[derive(Debug)]
 pub struct Program {
