@@ -205,8 +205,15 @@ impl<'a> Stage<'a> {
         let can_deploy = |host: &usize| Some(*host) != paused && !self.faults.iter().any(|fault| fault.stops(*host));
         let living = Vec::from_iter((0..self.writes.len()).filter(can_deploy));
 
+        // A host whose data folder has gone back starts nothing until another host answers.
+        let is_excused =
+            |error: &anyhow::Error| !self.faults.is_empty() && error.to_string().contains("may lack recent writes");
+
         for postgres in self.postgres.iter() {
-            self.record.judge(Kind::Refusal, postgres.slip(self.cluster, slip, self.databases.current(), &living));
+            let slipped = postgres.slip(self.cluster, slip, self.databases.current(), &living);
+            if !slipped.as_ref().is_err_and(is_excused) {
+                self.record.judge(Kind::Refusal, slipped);
+            }
         }
     }
 
