@@ -314,20 +314,18 @@ impl Roles {
         history
     }
 
-    /// Returns the names of the containers that a user can mean: by the name, or else by the Compose service. Prefers the
-    /// containers with a row, and then those with a role.
+    /// Returns the names of the containers that a user can mean: by the name or the Compose service. Prefers the
+    /// containers with a row, then those with a role, and then the name.
     pub fn called(&self, wanted: &str, table: &Table) -> Vec<String> {
-        if self.all().any(|(name, _)| name == wanted) {
-            return vec![wanted.to_owned()];
-        }
-
         let is_of_service = |group: &str| group == wanted || group.split_once('/').is_some_and(|(_, of)| of == wanted);
-        let presence =
-            |(name, own): &(&String, &OwnContainer)| (has_row(table, name, own), self.containers.contains_key(*name));
+        let presence = |(name, own): &(&String, &OwnContainer)| {
+            (has_row(table, name, own), self.containers.contains_key(*name), *name == wanted)
+        };
 
-        let of_service: Vec<_> = self.all().filter(|(_, own)| is_of_service(&own.role.group)).collect();
-        let best = of_service.iter().map(presence).max();
-        of_service.iter().filter(|own| Some(presence(own)) == best).map(|(name, _)| (*name).clone()).collect()
+        let meant: Vec<_> =
+            self.all().filter(|(name, own)| *name == wanted || is_of_service(&own.role.group)).collect();
+        let best = meant.iter().map(presence).max();
+        meant.iter().filter(|own| Some(presence(own)) == best).map(|(name, _)| (*name).clone()).collect()
     }
 
     /// Gives a container the role of its rivals. The container serves once the answering rivals have stopped serving.

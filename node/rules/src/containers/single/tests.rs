@@ -669,6 +669,10 @@ fn a_user_means_a_removed_container_only_if_no_other_fits() {
 
     assert_eq!(hosts.hosts[&1].roles.called("db", &table), ["b"]);
     assert_eq!(hosts.hosts[&1].roles.called("a", &table), ["a"]);
+
+    let roles = &mut hosts.host(1).roles;
+    roles.removed.insert("db".to_owned(), roles.containers["a"].clone());
+    assert_eq!(roles.called("db", &table), ["b"], "a removed container has had the service's name");
 }
 
 #[test]
